@@ -6,10 +6,10 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def few_questions(monkeypatch: pytest.MonkeyPatch) -> None:
+def few_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is found does not depend on how often members are asked. Forks of this process ask as seldom."""
     for name, value in {
-        "measuring._QUESTIONS": 50,
+        "measuring._PROBES": 50,
         "measuring._SYNC_SECONDS": 0.2,
         "check._PAUSE_S": 0.05,
     }.items():

@@ -222,8 +222,8 @@ def test_a_backup_on_a_full_disk_says_so(tmp_path: Path, capsys: pytest.CaptureF
 def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
     """Its log is the longest, and nobody will commit its end."""
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    answers = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
+    replies = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies[index])
     monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 5.0)
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
@@ -244,8 +244,8 @@ def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(mon
     behind = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 8, "last_position": 8}
     busy = behind | {"committed": committed, "last_position": committed, "busy": {"for_s": 0.1}, "rolled_back_from": 12}
     done = behind | {"committed": 20, "last_position": 20, "rolled_back_from": 12}
-    answers = iter([None, behind, busy, None, behind, done])
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
+    replies = iter([None, behind, busy, None, behind, done])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(replies))
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 20, b"\xaa")
 
 
@@ -305,12 +305,12 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
     began = msgspec.to_builtins(Membership(1, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b""))
     late = {"status": "view change", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     late |= {"epoch": 1, "membership": began}
-    answers = [None, late, late]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
+    replies = [None, late, late]
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies[index])
     monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="backup rescue"):
         _wait_until_committed(config, None)
-    answers[:2] = [late | {"committed": 20, "last_position": 20, "membership": began}] * 2
+    replies[:2] = [late | {"committed": 20, "last_position": 20, "membership": began}] * 2
     assert _wait_until_committed(config, None) == (0, 20, b"\xaa")
 
 
@@ -438,8 +438,8 @@ def test_a_restore_that_is_refused_for_one_replica_with_state_does_not_go_on(tmp
 
 def test_a_backup_is_not_made_from_a_member_of_another_life(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    answers = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
+    replies = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies[index])
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
@@ -459,8 +459,8 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
     members = Membership(2, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b"")
     sealed = {"status": "sealed", "in_service": True, "life": "aa", "view": 1, "leader": 1, "epoch": 0, "committed": 9, "last_position": 10}
     behind = sealed | {"epoch": 2, "membership": msgspec.to_builtins(members), "committed": 20, "last_position": 20}
-    answers = chain([sealed, sealed, None], cycle([sealed, behind, None]))
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
+    replies = chain([sealed, sealed, None], cycle([sealed, behind, None]))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(replies))
     monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 1.0)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(config.with_members(members) if has_present_file else config, None)
@@ -488,8 +488,8 @@ def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_
 
 def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(monkeypatch):
     woken = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    answers = [woken | {"incarnations": [1, 1, 1]}, woken | {"incarnations": [2, 1, 1]}, None]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
+    replies = [woken | {"incarnations": [1, 1, 1]}, woken | {"incarnations": [2, 1, 1]}, None]
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies[index])
     monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

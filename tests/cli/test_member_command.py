@@ -486,8 +486,8 @@ def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machine
 def test_later_members_are_followed_unless_a_majority_serves_another_life_on_purpose(majority, follows):
     config = parse(tomllib.loads(TABLES))
     later = Membership(1, config.cluster_digest(), b"real", (("c", 3), ("d", 4), ("e", 5)), (1, 2, 3), 0, 0, b"")
-    answers = [{"in_service": True, "life": "aa", **majority}] * 2 + [{"life": later.life.hex(), "membership": msgspec.to_builtins(later)}]
-    assert members_to_follow(config, list(map(decode_status, answers))) == (later if follows else None)
+    replies = [{"in_service": True, "life": "aa", **majority}] * 2 + [{"life": later.life.hex(), "membership": msgspec.to_builtins(later)}]
+    assert members_to_follow(config, list(map(decode_status, replies))) == (later if follows else None)
 
 
 @pytest.mark.parametrize(
@@ -558,8 +558,8 @@ def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_hav
 @pytest.mark.parametrize(("statuses", "has_begun_anew"), [("normal normal", True), ("normal sealed", False), ("normal", False)])
 def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch(monkeypatch, statuses, has_begun_anew):
     """Members that have not yet seen the end of their epoch do not count."""
-    answers = {index: {"status": status, "epoch": 0, "life": "aa"} for index, status in enumerate(statuses.split())}
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers.get(index))
+    replies = {index: {"status": status, "epoch": 0, "life": "aa"} for index, status in enumerate(statuses.split())}
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies.get(index))
     config = msgspec.structs.replace(parse(tomllib.loads(TABLES)), epoch=Epoch(1, "0123456789abcdef"))
     assert bool(life_in_earlier_epoch(config)) == has_begun_anew
 
@@ -627,9 +627,9 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
     config = loopback_config(3, "adaptive", "stretto.batteries:Counters", multicast=False)
     ask_leader = member_command.ask_leader
 
-    async def ask_until_timeout(*question):
+    async def ask_until_timeout(*request):
         monkeypatch.setattr(member_command._ProgressTimeout, "left_s", 0)
-        return ReconfigureReply(0, "", None) if is_answered else await ask_leader(*question)
+        return ReconfigureReply(0, "", None) if is_answered else await ask_leader(*request)
 
     monkeypatch.setattr(member_command, "_present", lambda _: (config, []))
     monkeypatch.setattr(member_command._ProgressTimeout, "left_s", 0.05)  # no time passes before the first request
@@ -897,10 +897,10 @@ def test_all_machines_restart_before_the_new_members_have_heard_of_the_change(ma
     monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
     ask_leader = member_command.ask_leader
 
-    def pause_and_ask(*question):
+    def pause_and_ask(*request):
         for address in new:
             machines.processes[address].send_signal(signal.SIGSTOP)
-        return ask_leader(*question)
+        return ask_leader(*request)
 
     monkeypatch.setattr(member_command, "ask_leader", pause_and_ask)
     member_command.command.main(["add", *new, "--config", str(file)], standalone_mode=False)
@@ -966,10 +966,10 @@ def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, 
     config = parse(tomllib.loads(TABLES))
     replies = [ReconfigureReply(0, "they fetch" + doubt, 0), ReconfigureReply(0, "refused")]
 
-    async def answers(*_):
+    async def replies(*_):
         return replies.pop(0)
 
-    monkeypatch.setattr(member_command, "ask_leader", answers)
+    monkeypatch.setattr(member_command, "ask_leader", replies)
     with pytest.raises(stretto.StrettoError, match=said):
         member_command._change(tmp_path / "cluster.toml", config, config.places[:1], (), 60, False)
 
@@ -982,13 +982,13 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
     def metrics_of(own, *_):
         return {"life": life if own.places == (("e", 5),) else "aa"} if asked else None
 
-    async def answers(*_):
+    async def replies(*_):
         asked.append(True)
         return ReconfigureReply(0, "it is asked", 0 if len(asked) == 1 else None)
 
     monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: [{"metrics": None}, {"metrics": {"life": "aa"}}])
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", metrics_of)
-    monkeypatch.setattr(member_command, "ask_leader", answers)
+    monkeypatch.setattr(member_command, "ask_leader", replies)
     with pytest.raises(stretto.StrettoError, match=said):
         member_command._begin_change(config, (*config.places, ("d", 4), ("e", 5)), member_command._ProgressTimeout(60))
 

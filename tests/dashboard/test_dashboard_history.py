@@ -16,7 +16,7 @@ CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 COUNTS = {"operations": 0, "last_position": 0, "queries": 0, "rolled_back_operations": 0}
 
 
-def answers(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, Any]]:
+def replies(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, Any]]:
     """The statuses of three replicas with these counts; None for one that does not reply."""
     healthy = {"status": "normal", "in_service": True, "view": view, "leader": view % 3, "committed": 0, **COUNTS}
     return [
@@ -29,7 +29,7 @@ def answers(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, An
 
 def test_rates() -> None:
     history = History(CONFIG)
-    history.add(10.0, CONFIG, answers({}, {}, {}), 0, (None, None))
+    history.add(10.0, CONFIG, replies({}, {}, {}), 0, (None, None))
     assert list(history.rows) == []  # a rate needs two samples
     first = {
         "operations": 500,
@@ -39,7 +39,7 @@ def test_rates() -> None:
         "queries": 40,
         "rolled_back_operations": 4,
     }
-    history.add(12.0, CONFIG, answers(first, {"operations": 450, "rolled_back_operations": 2}, {}), 100, (1.5, 9.0))
+    history.add(12.0, CONFIG, replies(first, {"operations": 450, "rolled_back_operations": 2}, {}), 100, (1.5, 9.0))
     assert history.rows[-1]._asdict() == {
         "time_s": 12.0,
         "operations": 200,
@@ -53,15 +53,15 @@ def test_rates() -> None:
 
 def test_a_replica_that_comes_back_adds_no_throughput() -> None:
     history, others = History(CONFIG), {"operations": 5_000}
-    history.add(10.0, CONFIG, answers(others, others, {"pid": 7, "operations": 10}), 0, (None, None))
-    history.add(11.0, CONFIG, answers(others, others, {"pid": 8, "operations": 5_000, "queries": 900}), 0, (None, None))
+    history.add(10.0, CONFIG, replies(others, others, {"pid": 7, "operations": 10}), 0, (None, None))
+    history.add(11.0, CONFIG, replies(others, others, {"pid": 8, "operations": 5_000, "queries": 900}), 0, (None, None))
     assert (history.rows[-1].operations, history.rows[-1].queries) == (0, 0)
 
 
 def test_events() -> None:
     history = History(CONFIG)
     for time_s, seen in enumerate(
-        [answers({}, {}, {}), answers(None, {}, {}, view=1), answers({}, {}, {}, view=1), answers(None, None, None)]
+        [replies({}, {}, {}), replies(None, {}, {}, view=1), replies({}, {}, {}, view=1), replies(None, None, None)]
     ):
         history.add(float(time_s), CONFIG, seen, 0, (None, None))
     assert [(event.time_s, event.kind, event.text) for event in history.events] == [
@@ -76,8 +76,8 @@ def test_events() -> None:
 def test_a_change_of_members() -> None:
     """The rates are those of the members that stay. View numbers restart."""
     history = History(CONFIG)
-    history.add(10.0, CONFIG, answers({"operations": 9_000}, {"operations": 100}, {"operations": 90}, view=4), 0, (None, None))
-    replaced = answers({"epoch": 1, "operations": 5}, {"epoch": 1, "operations": 130, "committed": 30}, {"epoch": 1, "operations": 90})
+    history.add(10.0, CONFIG, replies({"operations": 9_000}, {"operations": 100}, {"operations": 90}, view=4), 0, (None, None))
+    replaced = replies({"epoch": 1, "operations": 5}, {"epoch": 1, "operations": 130, "committed": 30}, {"epoch": 1, "operations": 90})
     replaced[0]["address"] = "h:7"
     history.add(11.0, CONFIG, replaced, 0, (None, None))
     assert [event.text for event in history.events] == ["the members changed: h:7 joined, h:0 left", "replica 0 leads view 0"]
@@ -90,7 +90,7 @@ def test_a_change_of_members() -> None:
 def test_it_is_bounded() -> None:
     history = History(CONFIG)
     for time_s in range(MAX_ROWS + 100):
-        history.add(float(time_s), CONFIG, answers({}, {}, {}, view=time_s), 0, (None, None))
+        history.add(float(time_s), CONFIG, replies({}, {}, {}, view=time_s), 0, (None, None))
     assert (len(history.rows), len(history.events)) == (MAX_ROWS, MAX_EVENTS)
 
 
@@ -98,5 +98,5 @@ def test_it_is_bounded() -> None:
 def test_the_page_gets_what_it_does_not_have(after: float, expected: list[int]) -> None:
     history = History(CONFIG)
     for time_s in range(4):
-        history.add(float(time_s), CONFIG, answers({}, {}, {}), 0, (None, None))
+        history.add(float(time_s), CONFIG, replies({}, {}, {}), 0, (None, None))
     assert [row[0] for row in json.loads(data(history, after))["rows"]] == expected

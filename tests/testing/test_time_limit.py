@@ -17,7 +17,7 @@ def test_no_signal_comes_after_the_handler_is_gone(monkeypatch):
         handlers.append(signal.getsignal(number))
         sent.set()
 
-    monkeypatch.setattr(time_limit, "_LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(time_limit, "_CHECK_SECONDS", 0.001)
     monkeypatch.setattr(signal, "pthread_kill", send_late)
     with time_limit.TimeLimit(1):
         assert about_to_send.wait(60)

@@ -45,7 +45,7 @@ async def _measure(measurement: Callable[[A], R], argument: A) -> R:
     return await asyncio.wrap_future(outcome)
 
 
-async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[str], None]) -> None:
+async def serve(config: ClusterConfig, directory: Path | None, log: Callable[[str], None]) -> None:
     """Stand in for this machine's members that are not running, and measure repeatedly until cancelled.
 
     `directory`: where their data will be, if its disk is to be measured. Raises ConfigurationError if there are no such members.
@@ -54,7 +54,7 @@ async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[s
         if not responders:
             reason = "no member has both an address of this machine and a free port; a running replica needs no --serve"
             raise ConfigurationError(reason, key="replicas")
-        tell(f"standing in for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
+        log(f"standing in for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
         for times in count(1):
             report = HostReport(await _measure(measure_links, config), sync_ms, times)
@@ -76,14 +76,14 @@ async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str
         here = HostReport(await _measure(measure_links, config), sync_ms)
         reports, silent = {HERE: here}, []
         for name in [name for name in members if name not in responders]:
-            is_heard, known = bool(here.links[name].answered), before[name]
+            has_udp, known = bool(here.links[name].answered), before[name]
             try:
                 reports[name] = await _report_after(config, members[name], 0 if known is None else known.times or 0)
             except ClusterUnavailable as error:
-                hint = "it replies over UDP: let the firewall pass TCP too" if is_heard else _START_IT
+                hint = "it replies over UDP: let the firewall pass TCP too" if has_udp else _START_IT
                 silent.append(Finding(f"{error}; {hint}"))
             else:
-                if not is_heard:
+                if not has_udp:
                     silent.append(Finding(f"{name} replies over TCP but not over UDP: let the firewall pass both"))
     return reports, silent + findings(config, reports)
 

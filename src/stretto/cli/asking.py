@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from stretto.replication.clients.admin import OperatorCommand, Reply
 
 
-def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterConfig:
+def load_present(source: ConfigSource, *, must_reply: bool = True) -> ClusterConfig:
     """Load the configuration from a file or URL, and update it with the cluster's current members.
 
-    If no member replies, raises ClusterUnavailable if `must_answer`, else returns the file's members. Raises ConfigurationError.
+    If no member replies, raises ClusterUnavailable if `must_reply`, else returns the file's members. Raises ConfigurationError.
     """
     from stretto.runtime.admin.discovery import present_members
     from stretto.runtime.admin.seeds import load_source
@@ -29,7 +29,7 @@ def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterCo
     try:
         present, _ = present_members(config)
     except ClusterUnavailable:
-        if not must_answer:
+        if not must_reply:
             return config
         reason = f"no member listed in {source} replies: start them, or use a newer file if the membership has changed"
         if isinstance(source, ClusterUrl):
@@ -39,7 +39,7 @@ def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterCo
     if present.epoch != config.epoch:
         if not isinstance(source, ClusterUrl):
             echo(f"the members have changed since {source} was written; update it with: stretto member list --write", err=True)
-    elif must_answer:
+    elif must_reply:
         refuse_other_members(source, config)
     return present
 

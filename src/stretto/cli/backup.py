@@ -68,7 +68,7 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
             _require_cluster_id(asked, replica, cluster_id)
             raise
         writer.finish()
-    _tell(writer.size, writer.header.position, file, as_json)
+    _print_result(writer.size, writer.header.position, file, as_json)
 
 
 @command.command()
@@ -106,14 +106,14 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
         if not _is_address(source):
             return rescue_directory(load_config(config_file), source, target)
         host_port = MemberPlace()(str(source))
-        return rescue_running(load_present(config_file, must_answer=False), host_port, target)
+        return rescue_running(load_present(config_file, must_reply=False), host_port, target)
 
     host = str(file).rpartition(":")[0]  # a file may have a time in its name
     if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or host in dict(load_config(config_file).places)):
         raise click.UsageError(f"{file} is an address; the last argument names the FILE to write")
     with ended_by_signals():
         rescued = rescue_best(load_config(config_file), sources, file, copy)
-    _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
+    _print_result(rescued.size, rescued.position, file, as_json, rescued.entered)
     if len(sources) == 1 and not as_json:
         echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack acknowledged calls")
 
@@ -123,7 +123,7 @@ def _is_address(source: Path) -> bool:
     return bool(host) and port.isdecimal() and not source.exists()
 
 
-def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
+def _print_result(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
     """Report the finished backup. `entered`: the last view of the replica that was rescued."""
     if as_json:
         print_json({"file": str(file), "position": position, "bytes": size, **({} if entered is None else entered._asdict())})
@@ -136,8 +136,8 @@ def _require_cluster_id(config: ClusterConfig, source: int, cluster_id: bytes) -
     """Raise StrettoError if the cluster was re-created during a copy."""
     from stretto.runtime.admin.metrics import status_or_silent
 
-    told = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
-    if next(filter(None, told), cluster_id.hex()) != cluster_id.hex():
+    reported = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
+    if next(filter(None, reported), cluster_id.hex()) != cluster_id.hex():
         raise StrettoError("the cluster was re-created during the copy; nothing was written")
 
 

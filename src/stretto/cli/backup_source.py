@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from stretto.core.membership import HostPort
     from stretto.runtime.admin.member_status import MemberStatus
 
-_Answers: TypeAlias = "dict[int, MemberStatus]"
+_Statuses: TypeAlias = "dict[int, MemberStatus]"
 """The status of some replicas, by index."""
 
 _PAUSE_SECONDS = 0.02
@@ -83,7 +83,7 @@ def _last_position(status: MemberStatus) -> int:
     return max(status.last_position, status.rolled_back_from if status.busy else 0)
 
 
-def _in_service(config: ClusterConfig) -> _Answers:
+def _in_service(config: ClusterConfig) -> _Statuses:
     """The statuses of the replicas that are in service with the majority's cluster ID."""
     from stretto.runtime.admin.discovery import majority_cluster_id
     from stretto.runtime.admin.metrics import status_or_silent
@@ -93,7 +93,7 @@ def _in_service(config: ClusterConfig) -> _Answers:
     return {index: status for index, status in known.items() if status.life == cluster_id}
 
 
-def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
+def _of_these_members(config: ClusterConfig, known: _Statuses) -> _Statuses:
     """The replicas that know of no later members. Raises _MembersChanged if a majority would need the others.
 
     A replica counts only under its own index: a stale DNS record of another replica may lead to it too.
@@ -107,7 +107,7 @@ def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
     return {index: status for index, status in known.items() if index not in later and status.address in (None, index)}
 
 
-def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
+def _most_advanced(config: ClusterConfig, known: _Statuses) -> _Statuses:
     """The most advanced majority of these replicas of one epoch, or all that count if they are fewer.
 
     Every majority has each call that has returned, and a replica that is cut off may have entries that are never committed. A member that
@@ -123,7 +123,7 @@ def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
     return dict(counting[: config.n // 2 + 1])
 
 
-def _is_superseded(index: int, known: _Answers) -> bool:
+def _is_superseded(index: int, known: _Statuses) -> bool:
     """Whether a replica of its epoch knows a later incarnation of this one. A machine that hung and was replaced may wake and run on."""
     incarnations = {other: status.incarnations[index] for other, status in known.items() if index < len(status.incarnations)}
     return index in incarnations and max(incarnations.values()) > incarnations[index]

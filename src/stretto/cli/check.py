@@ -39,7 +39,7 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
     from stretto.runtime.admin.status import ask_members, one_round_trip_share, round_trip_line
     from stretto.runtime.system.kernel_clock import clock_error_ms
 
-    config = load_source(source) if serve else load_present(source, must_answer=False)
+    config = load_source(source) if serve else load_present(source, must_reply=False)
     protocol_for(config)
     if config.durability == "memory":
         data = None  # no replica waits for a disk

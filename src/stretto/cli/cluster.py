@@ -109,10 +109,10 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     _check(cluster.config)
     if restore is not None:
         backup_for(cluster.config, restore)  # report a bad backup before anything is started
-    tell = partial(echo, err=True)
+    log = partial(echo, err=True)
     with ended_by_signals():
-        started = cluster.start(tell, repair=repair, restore=restore)
-        cluster.await_running(tell)
+        started = cluster.start(log, repair=repair, restore=restore)
+        cluster.await_running(log)
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():

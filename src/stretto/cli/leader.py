@@ -49,10 +49,10 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
         raise click.UsageError("cannot transfer leadership: the cluster has only one replica")
     successor = _successor(config, index, timeout)
     for _ in range(_TRIES):
-        answer = asyncio.run(ask_leader(config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, timeout))
-        if answer.reason:
-            raise StrettoError(answer.reason)
-        leader, view = _wait_for(config, answer.view, timeout)
+        reply = asyncio.run(ask_leader(config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, timeout))
+        if reply.reason:
+            raise StrettoError(reply.reason)
+        leader, view = _wait_for(config, reply.view, timeout)
         if leader == successor:
             break
     if as_json:

@@ -250,7 +250,7 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], timeout: 
     from stretto.replication.messages import Reconfigure, ReconfigureReply
     from stretto.runtime.admin.status import ask_members, statuses_of
 
-    question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
+    request = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
     shows_at = time.monotonic()
     new = [address for address in places if address not in config.places]
@@ -263,15 +263,15 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], timeout: 
     while timeout.left_s > 0:
         if cluster_ids and (others := _of_other_clusters(config, new, cluster_ids)):
             raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or re-created: restart that process")
-        answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(timeout.left_s, _FETCHING_PAUSE_SECONDS)))
-        if answer.reason.endswith(IN_DOUBT):
+        reply = asyncio.run(ask_leader(config, request, ReconfigureReply, max(timeout.left_s, _FETCHING_PAUSE_SECONDS)))
+        if reply.reason.endswith(IN_DOUBT):
             failure = ClusterUnavailable
-        reason = answer.reason.removesuffix(IN_DOUBT)
+        reason = reply.reason.removesuffix(IN_DOUBT)
         if not reason:
             return
-        if answer.progress is None:
+        if reply.progress is None:
             raise failure(_held_up(config, places) or reason)
-        timeout.note(answer.progress)
+        timeout.note(reply.progress)
         if time.monotonic() >= shows_at:
             echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS

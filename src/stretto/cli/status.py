@@ -41,7 +41,7 @@ def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     """
     from stretto.runtime.admin.status import ask_present_members
 
-    config = load_present(source, must_answer=False)
+    config = load_present(source, must_reply=False)
 
     def ask() -> tuple[ClusterConfig, Members]:
         nonlocal config

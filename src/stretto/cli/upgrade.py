@@ -39,16 +39,16 @@ def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_j
     for index in without:
         if index >= config.n:
             raise click.UsageError(f"--without {index}: the replicas are 0 to {config.n - 1}")
-    answer = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without), UpgradeReply, timeout))
+    reply = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without), UpgradeReply, timeout))
     members = [index for index in range(config.n) if index not in without]
-    if answer.reason and _is_newest(config, answer.version, members):
+    if reply.reason and _is_newest(config, reply.version, members):
         reason = ""  # already active, as after a concurrent or repeated command
     else:
-        reason = answer.reason or _wait_until_active(config, answer.version, timeout)
+        reason = reply.reason or _wait_until_active(config, reply.version, timeout)
     if as_json:
-        print_json({"version": answer.version, "active": not reason, "reason": reason or None})
+        print_json({"version": reply.version, "active": not reason, "reason": reason or None})
     elif not reason:
-        echo(f"version {answer.version} is active")
+        echo(f"version {reply.version} is active")
     if reason:
         echo(f"stretto: {reason}", err=True)
     return 1 if reason else 0

@@ -70,22 +70,22 @@ class Observers:
             wait_s = min(self._failover_s, deadline_s - self._loop.time())
             ended: asyncio.Future[StaleReply | ClusterUnavailable] = self._loop.create_future()
             reader.read(operation, round(max_age_s * 1e9), round(wait_s * 1e9), partial(_settle, ended))
-            answer = await ended
-            if isinstance(answer, StaleReply):
-                if self._is_of_known_cluster(answer):
+            reply = await ended
+            if isinstance(reply, StaleReply):
+                if self._is_of_known_cluster(reply):
                     self._failover_s = _FAILOVER_S
-                    return answer
+                    return reply
                 await self._check_cluster_tag(deadline_s)
-                answer = ClusterUnavailable("the observer's state is from before the cluster was re-created")
+                reply = ClusterUnavailable("the observer's state is from before the cluster was re-created")
             if self._loop.time() >= deadline_s:
-                raise answer
+                raise reply
             if self._asked is asked:
                 self._leave()
                 self._silent.add(address)
                 self._failover_s = min(2 * self._failover_s, max(_FAILOVER_S, timeout_ns / 2e9))
 
-    def _is_of_known_cluster(self, answer: StaleReply) -> bool:
-        return self._client.life in (0, cluster_tag_of(answer.life))
+    def _is_of_known_cluster(self, reply: StaleReply) -> bool:
+        return self._client.life in (0, cluster_tag_of(reply.life))
 
     async def _check_cluster_tag(self, deadline_s: float) -> None:
         """Make a call that changes nothing, and raise its error. Only the members can tell whether client or observer is out of date."""
@@ -158,6 +158,6 @@ async def _in_thread(work: Callable[[], R]) -> R:
     return result.result()
 
 
-def _settle(ended: asyncio.Future[R], answer: R) -> None:
+def _settle(ended: asyncio.Future[R], reply: R) -> None:
     if not ended.done():  # else the caller was cancelled
-        ended.set_result(answer)
+        ended.set_result(reply)

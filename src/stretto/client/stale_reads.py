@@ -36,8 +36,8 @@ def check_age(max_age_s: float) -> float:
     return max_age_s
 
 
-def decoded(cluster: Calls, method: Method, answer: StaleReply) -> Stale[Any]:
+def decoded(cluster: Calls, method: Method, reply: StaleReply) -> Stale[Any]:
     """Decode an observer's reply to a call of `method`. Raises NotPermitted if the call would change the state."""
-    if answer.result is None:
+    if reply.result is None:
         raise NotPermitted(f"an observer cannot answer {method.name}: it changes something, or uses the time or randomness")
-    return Stale(cluster._decode_any(method, answer.result), answer.position, answer.age_ns / 1e9)
+    return Stale(cluster._decode_any(method, reply.result), reply.position, reply.age_ns / 1e9)

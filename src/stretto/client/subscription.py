@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
-from stretto.client.waiter import Changes, Look
+from stretto.client.waiter import Changes, ChangeWait
 from stretto.core.errors import StrettoError
 from stretto.services.deep_stack import on_own_stack
 
@@ -127,12 +127,12 @@ class Subscription:
 
     def _begun(self) -> None:
         self._has_begun = True
-        self._changes.tell()
+        self._changes.notify()
 
     def wait_until_begun(self, seconds: float) -> bool:
         """Wait until the subscription is sure to deliver all later commits, or has failed. Returns False after a timeout."""
-        look = Look(self._changes, seconds)
-        while look.again():
+        waiting = ChangeWait(self._changes, seconds)
+        while waiting.again():
             if self._has_begun or self._error is not None:
                 return True
         return False
@@ -140,7 +140,7 @@ class Subscription:
     def _take(self, events: list[Event]) -> bool:
         self._events += events
         self._is_full = len(self._events) > _MAX_WAITING
-        self._changes.tell()
+        self._changes.notify()
         return not self._is_full
 
     def _go_on(self) -> None:
@@ -156,7 +156,7 @@ class Subscription:
     def fail(self, error: StrettoError) -> None:
         """Make iteration raise `error` after the queued events."""
         self._error = error
-        self._changes.tell()
+        self._changes.notify()
 
     def __iter__(self) -> Subscription:
         return self
@@ -170,8 +170,8 @@ class Subscription:
     def wait(self, seconds: float | None) -> Event | None:
         """The next event. None if there is none in this time, or if the subscription is closed. Raises as iteration does."""
         self._check_may_wait()
-        look = Look(self._changes, seconds)
-        while look.again() and not self.is_closed:
+        waiting = ChangeWait(self._changes, seconds)
+        while waiting.again() and not self.is_closed:
             error = self._error  # read first: all events are queued before it
             try:
                 for event in iter(self._events.popleft, None):  # after a plain call, a signal's handler may run and drop the event
@@ -188,7 +188,7 @@ class Subscription:
         """End the subscription. A thread that waits for an event ends its iteration. In the child of a fork, this does nothing."""
         if os.getpid() == self._pid and not self.is_closed:
             self.is_closed = True
-            self._changes.tell()
+            self._changes.notify()
             self._loop.post(self._feed.close)
 
     def end(self, error: StrettoError) -> None:

@@ -51,32 +51,32 @@ class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
     observer: str = ""
 
 
-def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, heeds_observers: bool = True) -> list[str]:
+def objections(replies: Mapping[Address, BeginReply], n: int, *, lost: bool, heeds_observers: bool = True) -> list[str]:
     """The reasons not to bootstrap `n` replicas, given these replies. `lost`: the operator accepts the loss of a previous state."""
     found = []
-    for member, answer in sorted(answers.items()):
-        if answer.status == "recovering":
+    for member, reply in sorted(replies.items()):
+        if reply.status == "recovering":
             found.append(f"replica {member} is recovering from others that had state; if theirs is permanently lost, restart it")
-        elif not answer.server_nonce:
-            found.append(f"replica {member} has state, or a part of it (its status is {answer.status})")
-        elif answer.problem:
-            found.append(f"replica {member} cannot bootstrap from its backup: {answer.problem}")
-        elif answer.wall_s is not None and (year := 1970 + answer.wall_s // _SECONDS_A_YEAR) < _EARLIEST_YEAR:
+        elif not reply.server_nonce:
+            found.append(f"replica {member} has state, or a part of it (its status is {reply.status})")
+        elif reply.problem:
+            found.append(f"replica {member} cannot bootstrap from its backup: {reply.problem}")
+        elif reply.wall_s is not None and (year := 1970 + reply.wall_s // _SECONDS_A_YEAR) < _EARLIEST_YEAR:
             found.append(f"the clock of replica {member} shows the year {year}, before this release was made: set it")
-    if found or len(answers) < n:
+    if found or len(replies) < n:
         return found
-    if len({answer.backup for answer in answers.values()}) > 1:
-        each = ", ".join(f"replica {member} with {answer.backup or 'none'}" for member, answer in sorted(answers.items()))
+    if len({reply.backup for reply in replies.values()}) > 1:
+        each = ", ".join(f"replica {member} with {reply.backup or 'none'}" for member, reply in sorted(replies.items()))
         found.append(f"the replicas were started with different backups ({each}): give all the same --restore")
     if lost:
         return found
-    if heeds_observers and (observer := max(answer.observer for answer in answers.values())):
+    if heeds_observers and (observer := max(reply.observer for reply in replies.values())):
         found.append(
             f"the observer at {observer} may have the only copy of the state, and a new cluster would "
             "stop it. Copy it with stretto backup rescue, and name any other observer too. Once it "
             "is copied or no longer needed, run stretto begin --lost"
         )
-    elif knowing := sorted(member for member, answer in answers.items() if answer.knows_of_state):
+    elif knowing := sorted(member for member, reply in replies.items() if reply.knows_of_state):
         found.append(
             f"this cluster has been in service, according to {_names(knowing)}: if its state is permanently lost, run stretto begin --lost"
         )
@@ -167,12 +167,12 @@ class Beginning:
         self.objections = objections(self.answers, self._n, lost=self._lost, heeds_observers=self._listen_ns > 0)
         if not self.objections and len(self.ready) == self._n:
             self.backup = message.backup
-            self.server_nonces = {member: answer.server_nonce for member, answer in self.answers.items()}
+            self.server_nonces = {member: reply.server_nonce for member, reply in self.answers.items()}
             self.on_timer("ask")
 
     def snapshot(self) -> Any:
-        answers = () if self.server_nonces or self.objections else sorted(self.answers.items())  # later replies decide nothing
-        return [self._nonce, answers, sorted(self.ready), sorted(self.server_nonces.items()), bool(self.objections)]
+        replies = () if self.server_nonces or self.objections else sorted(self.answers.items())  # later replies decide nothing
+        return [self._nonce, replies, sorted(self.ready), sorted(self.server_nonces.items()), bool(self.objections)]
 
     def check_invariants(self) -> None:
         """This node has no invariants."""

@@ -38,14 +38,14 @@ def have_one_number(one: int, other: int) -> bool:
     return one == other or (one >> RANDOM_BITS == other >> RANDOM_BITS and start_number(one) > FIRST)
 
 
-def merged(known: int, heard: int) -> int:
+def merged(known: int, received: int) -> int:
     """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
 
     So no two views admit different starts with one number: they share a voter, and that names neither start once it has learned
     of both.
     """
-    is_tie = heard > known and have_one_number(heard, known)
-    return heard | _TIED if is_tie else max(known, heard)
+    is_tie = received > known and have_one_number(received, known)
+    return received | _TIED if is_tie else max(known, received)
 
 
 def carried_over(remembered: int, epoch: int, membership: Membership, host_port: HostPort) -> int:

@@ -27,7 +27,7 @@ def serving_dashboard(host_port: tuple[str, int], history: History) -> WebServer
     folder = files("stretto.dashboard")
     pages = {page: Response(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
 
-    def answer(path: str) -> Response:
+    def respond(path: str) -> Response:
         page, _, query = path.partition("?")
         if page == "/data":
             return Response(data(history, _number(query.removeprefix("after="))), JSON)
@@ -35,7 +35,7 @@ def serving_dashboard(host_port: tuple[str, int], history: History) -> WebServer
             return Response(_exposed(history), CONTENT_TYPE)
         return pages.get(page, NOT_FOUND)
 
-    return WebServer(host_port, answer, logging.getLogger("stretto.dashboard"), key="--listen")
+    return WebServer(host_port, respond, logging.getLogger("stretto.dashboard"), key="--listen")
 
 
 def _number(text: str) -> float:

@@ -17,7 +17,7 @@ from stretto.runtime.admin.status import ask_present_members
 from stretto.runtime.system.error_policy import Failures
 
 INTERVAL_SECONDS = 1.0
-_ANSWER_SECONDS = 0.8
+_REPLY_TIMEOUT_S = 0.8
 _BETWEEN_CALLS_S = 0.05
 _REMEMBERED_SECONDS = 5.0
 """The age, in seconds, up to which calls count for the percentiles."""
@@ -78,11 +78,11 @@ class Watcher:
         while not self._ended.wait(max(0.0, due - time.monotonic())):
             due = max(due + INTERVAL_SECONDS, time.monotonic())
             try:
-                self._look()
+                self._poll()
             except Exception as error:  # threads or sockets may be exhausted for now; the next poll retries
                 self._failures.bear("polling the members", error)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         waited = self._latency.calling.acquire(timeout=_BETWEEN_CALLS_S)
         try:
             calls = self._latency.calls
@@ -95,12 +95,12 @@ class Watcher:
 
     def _ask(self, config: ClusterConfig) -> tuple[ClusterConfig, Members]:
         """Poll the known addresses. If some are silent, poll the file's addresses too, and use the set with more replies."""
-        asked = [ask_present_members(config, _ANSWER_SECONDS)]
+        asked = [ask_present_members(config, _REPLY_TIMEOUT_S)]
         if self._file is not None and _silent(asked[0][1]):
             with suppress(ConfigurationError):  # the file may be half written
                 edited = load_config(self._file)
                 if edited.digest() == config.digest() and edited.members != config.members:
-                    asked.append(ask_present_members(edited, _ANSWER_SECONDS))
+                    asked.append(ask_present_members(edited, _REPLY_TIMEOUT_S))
         return min(asked, key=lambda found: _silent(found[1]))
 
 

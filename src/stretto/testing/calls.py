@@ -90,7 +90,7 @@ def _home_of(service_class: type[Service]) -> tuple[ModuleType, str]:
 
 def serve() -> None:
     """In the other process: execute the operations that standard input has, and write their results, until it ends."""
-    answers, sys.stdout = sys.stdout.buffer, sys.stderr
+    replies, sys.stdout = sys.stdout.buffer, sys.stderr
     service_class = _load(*sys.argv[1:])
     while True:
         try:
@@ -99,7 +99,7 @@ def serve() -> None:
             return
         machine = newest(service_class)
         results = [machine.execute(*operation)[0] for operation in operations]
-        _write(answers, _encode((results, machine.snapshot())))
+        _write(replies, _encode((results, machine.snapshot())))
 
 
 def _load(module_name: str, file: str, qualified_name: str) -> Any:

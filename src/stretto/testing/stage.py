@@ -116,7 +116,7 @@ class Stage:
     def _begin(self, index: Address, start: Start) -> Replica:
         how = f"with {len(start.records)} records" if start.records else "for the first time" if start.bootstrap else "without any records"
         self._trace(Started(self.now_ns, index, how))
-        machine = WatchedMachine(self._machine(), lambda event: self._tell(index, event))
+        machine = WatchedMachine(self._machine(), lambda event: self._trace_event(index, event))
         port = self._port(index)
         replica = self._definition.replica(port, self.config, index, machine, start)
         self._seen[index] = (replica.view, replica.state.committed)
@@ -181,7 +181,7 @@ class Stage:
 
     def send(self, source: Address, destination: Address, message: Message) -> None:
         """Put a message in flight."""
-        self._tell_progress(source)
+        self._trace_progress(source)
         self.in_flight.append(InFlight(source, destination, message))
         if self.tracer is not None:
             self.tracer(Sent(self.now_ns, source, destination, described(message)))
@@ -194,16 +194,16 @@ class Stage:
     def report(self, address: Address, event: str, details: dict[str, Any]) -> None:
         """Record a node's event."""
         self.reports.append((address, event, details))
-        self._tell(address, event, **details)
+        self._trace_event(address, event, **details)
 
     def _trace(self, record: TraceRecord) -> None:
         if self.tracer is not None:
             self.tracer(record)
 
-    def _tell(self, address: Address, event: str, **details: Any) -> None:
+    def _trace_event(self, address: Address, event: str, **details: Any) -> None:
         self._trace(Reported(self.now_ns, address, event, details))
 
-    def _tell_progress(self, address: Address) -> None:
+    def _trace_progress(self, address: Address) -> None:
         """Trace that a replica has another view, or has committed more, than when it was last looked at."""
         if address >= self.config.n or address not in self.nodes:
             return
@@ -211,9 +211,9 @@ class Stage:
         view, committed = self._seen[address]
         self._seen[address] = (replica.view, replica.state.committed)
         if replica.view != view:
-            self._tell(address, f"leaves view {view} for {replica.view}")
+            self._trace_event(address, f"leaves view {view} for {replica.view}")
         if replica.state.committed != committed:
-            self._tell(address, f"commits up to {replica.state.committed}")
+            self._trace_event(address, f"commits up to {replica.state.committed}")
 
     # Steps
 
@@ -285,7 +285,7 @@ class Stage:
             port.end_burst(self.nodes[address])
         if address in self.nodes:
             self.nodes[address].check_invariants()
-            self._tell_progress(address)
+            self._trace_progress(address)
         else:
             port.timers.clear()  # it stopped in this burst
 

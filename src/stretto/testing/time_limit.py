@@ -10,7 +10,7 @@ from typing import Any
 
 from stretto.services.interruption import RUN, raise_interrupted
 
-_LOOK_SECONDS = 0.1
+_CHECK_SECONDS = 0.1
 """The interval between checks of the running operation, in seconds."""
 
 _WAITING = 10
@@ -36,8 +36,8 @@ class TimeLimit:
 
     def __enter__(self) -> TimeLimit:
         if self._is_main:
-            self._former_handler = signal.signal(signal.SIGVTALRM, self._look)
-            signal.setitimer(signal.ITIMER_VIRTUAL, _LOOK_SECONDS, _LOOK_SECONDS)
+            self._former_handler = signal.signal(signal.SIGVTALRM, self._check)
+            signal.setitimer(signal.ITIMER_VIRTUAL, _CHECK_SECONDS, _CHECK_SECONDS)
             self._waker.start()
         return self
 
@@ -51,10 +51,10 @@ class TimeLimit:
 
     def _wake(self, thread: int) -> None:
         """The timer counts processor time, so it does not fire while an operation waits."""
-        while not self._over.wait(_LOOK_SECONDS * _WAITING):
+        while not self._over.wait(_CHECK_SECONDS * _WAITING):
             signal.pthread_kill(thread, signal.SIGVTALRM)
 
-    def _look(self, number: int, frame: FrameType | None) -> None:
+    def _check(self, number: int, frame: FrameType | None) -> None:
         running = frame
         while running is not None and running.f_code.co_filename != RUN:
             running = running.f_back

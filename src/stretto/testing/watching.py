@@ -24,20 +24,20 @@ def shown(value: bytes) -> str:
 class WatchedMachine(Wrapper):
     """A replica's state machine that tells the stage what is executed and undone. Its other attributes are the machine's own."""
 
-    def __init__(self, machine: StateMachine, tell: Callable[[str], None]) -> None:
+    def __init__(self, machine: StateMachine, trace: Callable[[str], None]) -> None:
         super().__init__(machine)
-        self._tell = tell
+        self._trace = trace
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
         result, undo = self._machine.execute(operation, time_ns, entropy)
-        self._tell(f"executes {shown(operation)} -> {shown(result)}")
+        self._trace(f"executes {shown(operation)} -> {shown(result)}")
         return result, (operation, undo)
 
     def undo(self, undo: Undo) -> None:
         operation, inner = undo
         if inner is not None:
             self._machine.undo(inner)
-        self._tell(f"undoes {shown(operation)}")
+        self._trace(f"undoes {shown(operation)}")
 
     def snapshot(self) -> bytes:
         return self._machine.snapshot()
@@ -50,7 +50,7 @@ class WatchedMachine(Wrapper):
         return past if isinstance(past, Copy) else _WatchedPast(past)
 
     def refill(self) -> Refill:
-        return _WatchedRefill(refill_of(self._machine), self._tell)
+        return _WatchedRefill(refill_of(self._machine), self._trace)
 
     def weight(self, undo: Undo) -> int:
         return self._machine.weight(undo[1]) if isinstance(self._machine, LargeMachine) else 0
@@ -77,11 +77,11 @@ class _WatchedPast:
 
 
 class _WatchedRefill:
-    def __init__(self, refill: Refill, tell: Callable[[str], None]) -> None:
+    def __init__(self, refill: Refill, trace: Callable[[str], None]) -> None:
         self._refill = refill
-        self._tell = tell
+        self._trace = trace
         self.add = refill.add
 
     def finish(self) -> None:
         self._refill.finish()
-        self._tell("restores the state of a checkpoint")
+        self._trace("restores the state of a checkpoint")
