@@ -114,7 +114,7 @@ def start(pid_file: PidFile, command: Sequence[str], log: IO[bytes]) -> subproce
     with netns.entered(host) if is_elsewhere else nullcontext():
         process = forked(words[3:], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     pid_file.write(process.pid)
-    _outliving[:] = [*(former for former in _outliving if former.poll() is None), process]
+    _outliving[:] = [*(previous for previous in _outliving if previous.poll() is None), process]
     return process
 
 

@@ -44,22 +44,22 @@ SERVICE = "stretto.apps.kv:KeyValueStore"
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_a_backup_under_load_begins_a_larger_cluster(tmp_path: Path, durability: Durability) -> None:
     """It has all that had returned before, and a prefix of what was called meanwhile. What began with it recovers as ever."""
-    former = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, checkpoint_operations=200)))
+    previous = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, checkpoint_operations=200)))
     file = tmp_path / "kept.backup"
     try:
-        former.start()
-        with stretto.connect(former.file) as cluster:
+        previous.start()
+        with stretto.connect(previous.file) as cluster:
             store = cluster.service(KeyValueStore)
             for number in range(1_000):
                 store.append(b"log", b"%04d" % number)
             ends = threading.Event()
             loading = threading.Thread(target=lambda: write_on(store, 1_000, ends))
             loading.start()
-            assert run(["backup", "make", str(file), "--config", str(former.file)]) == 0
+            assert run(["backup", "make", str(file), "--config", str(previous.file)]) == 0
             ends.set()
             loading.join()
     finally:
-        former.stop()
+        previous.stop()
     config = patient(loopback_config(5, "adaptive", SERVICE, durability=durability, checkpoint_operations=200))
     larger = LocalCluster.create(tmp_path / "larger", config)
     try:
@@ -147,15 +147,15 @@ def write_on(store: KeyValueStore, number: int, ends: threading.Event) -> None:
 
 @pytest.mark.thorough
 def test_what_one_disk_has_is_rescued(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    former = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, durability="disk")))
+    previous = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, durability="disk")))
     try:
-        former.start()
-        with stretto.connect(former.file) as cluster:
+        previous.start()
+        with stretto.connect(previous.file) as cluster:
             cluster.call(KeyValueStore.put, b"a", b"1")
     finally:
-        former.stop()
+        previous.stop()
     file = tmp_path / "rescued.backup"
-    assert run(["backup", "rescue", str(former.data[1]), str(file), "--config", str(former.file)]) == 0
+    assert run(["backup", "rescue", str(previous.data[1]), str(file), "--config", str(previous.file)]) == 0
     assert "; last entered view " in capsys.readouterr().out
     assert run(["backup", "verify", str(file)]) == 0
     again = LocalCluster.create(tmp_path / "again", patient(loopback_config(1, "unreplicated", SERVICE)))
@@ -270,13 +270,13 @@ class Frail(KeyValueStore):
 
 
 @contextmanager
-def running_with_a_key(former, new):
+def running_with_a_key(previous, new):
     """The cluster `previous` runs, and has the key "a". Both clusters stop with the block."""
     with ExitStack() as ending:
-        ending.callback(former.stop)
+        ending.callback(previous.stop)
         ending.callback(new.stop)
-        former.start()
-        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+        previous.start()
+        assert run(["kv", "put", "a", "1", "--config", str(previous.file)]) == 0
         yield
 
 
@@ -287,11 +287,11 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
     (tmp_path / "frail.py").write_text(FRAIL.format(fault=str(fault)))
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
-    former, new = (
+    previous, new = (
         LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", "frail:Frail", durability="disk"))) for n in (1, 3)
     )
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
         assert run(["cluster", "up", str(new.directory), "--restore", str(tmp_path / "kept")]) == 1
         fault.unlink()
         assert run(["cluster", "up", str(new.directory)]) == 0
@@ -318,18 +318,18 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
 def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkeypatch, capsys):
     """The file would have the previous cluster ID, so a restore would refuse every call in it."""
     config = patient(loopback_config(1, "adaptive", SERVICE))
-    former, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
+    previous, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
 
     def recreate_after_the_poll(config, observer):
         seen = _wait_until_committed(config, observer)
-        former.stop()
+        previous.stop()
         new.start()
         assert run(["kv", "put", "b", "2", "--config", str(new.file)]) == 0
         return seen
 
     monkeypatch.setattr("stretto.cli.backup_source._wait_until_committed", recreate_after_the_poll)
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 1
     assert "re-created" in capsys.readouterr().err
     assert not list(tmp_path.glob("kept*"))
 
@@ -337,11 +337,11 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["disk", "memory"])
 def test_a_restore_that_was_interrupted_before_any_replica_ran_goes_on(tmp_path, monkeypatch, durability):
-    former, new = (
+    previous, new = (
         LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability=durability))) for n in (1, 3)
     )
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
         with monkeypatch.context() as failing:
             failing.setattr(LocalCluster, "_start", Mock(side_effect=KeyboardInterrupt))
             with pytest.raises(KeyboardInterrupt):
@@ -372,16 +372,16 @@ def test_the_only_data_is_not_set_aside_for_directories_that_a_failed_start_has_
 def test_calls_before_a_whole_checkpoint_are_not_named_as_missing(following, lacking):
     """The directory of a replica that has fetched a checkpoint still has its earlier entries."""
     call = Request(9, 1, 1, 0, 0, (msgspec.msgpack.encode(["removed", 1]),))
-    piece = StoredChunk(position=5, hash=b"", outcome=0, place=b"", following=following, data=b"", checksum=0)
-    assert _lacking_methods(SERVICE, [call, piece]) == lacking
+    chunk = StoredChunk(position=5, hash=b"", outcome=0, place=b"", following=following, data=b"", checksum=0)
+    assert _lacking_methods(SERVICE, [call, chunk]) == lacking
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_repeated", [False, True])
 def test_a_restore_goes_on_with_the_replicas_that_a_killed_command_has_left(tmp_path, monkeypatch, is_repeated):
-    former, new = (LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability="disk"))) for n in (1, 3))
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+    previous, new = (LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability="disk"))) for n in (1, 3))
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
         with monkeypatch.context() as killed:
             killed.setattr(LocalCluster, "_begin_if_new", Mock(side_effect=KeyboardInterrupt))
             killed.setattr(LocalCluster, "_end", Mock())
@@ -397,9 +397,9 @@ def test_a_restore_goes_on_with_the_replicas_that_a_killed_command_has_left(tmp_
 @pytest.mark.parametrize("is_running", [False, True])
 def test_a_restore_that_ended_after_its_command_was_killed_excuses_no_later_one(tmp_path, capsys, is_running):
     """The replicas have state and would ignore the file, which may hold another backup by now."""
-    former, new = (LocalCluster.create(tmp_path / name, patient(loopback_config(1, "adaptive", KV, durability="disk"))) for name in "ab")
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+    previous, new = (LocalCluster.create(tmp_path / name, patient(loopback_config(1, "adaptive", KV, durability="disk"))) for name in "ab")
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
         new.start(restore=tmp_path / "kept")
         (new.directory / "restoring").write_bytes(bytes(tmp_path / "kept"))
         if not is_running:
@@ -413,9 +413,9 @@ def test_a_restore_that_ended_after_its_command_was_killed_excuses_no_later_one(
 def test_a_restore_that_begin_has_finished_does_not_go_on(tmp_path, durability, is_stopped):
     """A killed command has left its note. In memory, the next start would begin with the backup once more."""
     config = partial(loopback_config, 1, "adaptive", KV, durability=durability)
-    former, new = (LocalCluster.create(tmp_path / name, patient(config())) for name in "ab")
-    with running_with_a_key(former, new):
-        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+    previous, new = (LocalCluster.create(tmp_path / name, patient(config())) for name in "ab")
+    with running_with_a_key(previous, new):
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
         new.start(restore=tmp_path / "kept")
         (new.directory / "restoring").write_bytes(bytes(tmp_path / "kept"))
         if is_stopped:

@@ -351,7 +351,7 @@ def test_a_cluster_in_memory_starts_anew_after_its_members_have_changed(director
 def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, `up` waited for ever: for a replica that has left to be made a member again, or for the new one, without its data."""
     cluster = init(directory, capsys, "--replicas", "1", "--durability", "disk")
-    (former,) = (f"{host}:{port}" for host, port in cluster.config.places)
+    (previous,) = (f"{host}:{port}" for host, port in cluster.config.places)
     new, other = (f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2))
     elsewhere = str(directory / "elsewhere.toml")
     shutil.copy(cluster.file, elsewhere)
@@ -366,7 +366,7 @@ def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.Ca
             ending.callback(process.wait)
             ending.callback(process.kill)
         wait_for(lambda: members("add", new, other), "the new ones do not become members")
-        wait_for(lambda: members("remove", former, other), "the former one does not leave")
+        wait_for(lambda: members("remove", previous, other), "the former one does not leave")
         assert cluster.pid_files[0].wait(60)
         capsys.readouterr()
         assert run(["cluster", "up", str(directory)]) == 2

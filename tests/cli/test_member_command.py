@@ -966,10 +966,10 @@ def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, 
     config = parse(tomllib.loads(TABLES))
     replies = [ReconfigureReply(0, "they fetch" + doubt, 0), ReconfigureReply(0, "refused")]
 
-    async def replies(*_):
+    async def ask_leader(*_):
         return replies.pop(0)
 
-    monkeypatch.setattr(member_command, "ask_leader", replies)
+    monkeypatch.setattr(member_command, "ask_leader", ask_leader)
     with pytest.raises(stretto.StrettoError, match=said):
         member_command._change(tmp_path / "cluster.toml", config, config.places[:1], (), 60, False)
 

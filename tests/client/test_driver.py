@@ -169,7 +169,7 @@ class Stop(Exception):
 @pytest.fixture
 def alarm():
     """Calls a handler every 10 ms; `alarm(None)` ends that. SIGALRM is not used, since it limits the time of a test."""
-    ends, former = threading.Event(), signal.getsignal(signal.SIGUSR1)
+    ends, previous = threading.Event(), signal.getsignal(signal.SIGUSR1)
 
     def ring():
         while not ends.wait(0.0107):
@@ -184,7 +184,7 @@ def alarm():
     yield set_handler
     ends.set()
     thread.join()
-    signal.signal(signal.SIGUSR1, former)
+    signal.signal(signal.SIGUSR1, previous)
 
 
 def test_a_handler_that_raises_after_any_step_of_a_wait_for_a_future_harms_no_call(client):
@@ -319,8 +319,8 @@ def test_members_that_are_replaced_or_get_other_keys_lose_no_call(processes, tmp
         call(50)
         ring, _ = rotated(read_keyring(tmp_path / "ring"))
         write_keys(tmp_path / "ring", ring)
-        former = client._connection._client.host.transport.encryption.keys
-        while client._connection._client.host.transport.encryption.keys == former:
+        previous = client._connection._client.host.transport.encryption.keys
+        while client._connection._client.host.transport.encryption.keys == previous:
             call(20)
         call_until_driven(client)
         call(50)

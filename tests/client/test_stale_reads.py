@@ -150,7 +150,7 @@ def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
 class TwoClusters:
     """A client of the cluster `PRESENT`, and a fake observer and host whose replies carry these cluster IDs in turn."""
 
-    PRESENT, FORMER = b"\1" * 16, b"\2" * 16
+    PRESENT, PREVIOUS = b"\1" * 16, b"\2" * 16
     life, timeout_ns = cluster_tag_of(PRESENT), 60 * 10**9
 
     def __init__(self, *cluster_ids):
@@ -171,7 +171,7 @@ class TwoClusters:
 @pytest.mark.parametrize("is_closed", [False, True])
 def test_an_observer_of_a_former_life_does_not_count(is_closed):
     async def run():
-        both = TwoClusters(TwoClusters.FORMER, TwoClusters.PRESENT)
+        both = TwoClusters(TwoClusters.PREVIOUS, TwoClusters.PRESENT)
         read = asyncio.create_task(both.observers.read(b"", 60))
         await asyncio.sleep(0)
         [done] = both.calls

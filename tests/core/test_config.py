@@ -138,10 +138,10 @@ def test_chosen_settings_that_contradict_each_other_are_refused(relation):
     contradicting = msgspec.structs.replace(usual(relation), **{relation.other: largest + 1})
     with pytest.raises(ConfigurationError) as caught:
         fitted(relation.table, contradicting, {relation.key, relation.other})
-    least = relation.factor * (largest + 1) + relation.extra
+    minimum = relation.factor * (largest + 1) + relation.extra
     key = f"{relation.table}.{relation.key}"
     assert str(caught.value) == (
-        f"{key}: {value:.15g} contradicts {relation.other} = {largest + 1}; use at least {least}: {relation.reason}"
+        f"{key}: {value:.15g} contradicts {relation.other} = {largest + 1}; use at least {minimum}: {relation.reason}"
     )
 
 
@@ -167,7 +167,7 @@ def test_defaults_give_way_to_the_one_setting_of_a_file(relation, factor):
         assert config.validate() == config
         for other in RELATIONS:
             if other.table == relation.table and other.other != "leader_timeout_ms":
-                assert getattr(settings, other.key) >= other.least(settings)
+                assert getattr(settings, other.key) >= other.minimum(settings)
 
 
 def test_a_short_patience_of_callers_makes_no_replica_suspect_its_leader_sooner():

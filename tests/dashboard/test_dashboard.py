@@ -73,7 +73,7 @@ def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: C
     url = dashboard.stdout.readline().split()[0]
     assert all(watch.stdout.readline() for watch in watching)
     wait_for(lambda: json.loads(urlopen(f"{url}/data", timeout=10).read())["members"], "it has asked")
-    former = cluster.config.places
+    previous = cluster.config.places
     cluster.kill(1)
     cluster.pid_files[1].wait(30)
     shutil.rmtree(cluster.data[1])
@@ -84,7 +84,7 @@ def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: C
         return [member["address"] for member in json.loads(page)["members"]]
 
     wait_for(lambda: shown(urlopen(f"{url}/data", timeout=10).read()) == present, "the dashboard has the new member")
-    change = f"the members changed: {present[1]} joined, {former[1][0]}:{former[1][1]} left"
+    change = f"the members changed: {present[1]} joined, {previous[1][0]}:{previous[1][1]} left"
     assert change in urlopen(f"{url}/data", timeout=10).read().decode()
     assert urlopen(f"http://127.0.0.1:{cluster.config.replicas[1].port + 1}/livez", timeout=10).read() == b"alive\n"
     for watch in watching:

@@ -117,10 +117,10 @@ def _losses(config: ClusterConfig, links: list[tuple[str, Link]]) -> Iterator[Fi
 
 def _datagrams(config: ClusterConfig, links: list[tuple[str, Link]]) -> Iterator[Finding]:
     limit = config.limits.max_datagram_bytes
-    least, way = min(((link.datagram_bytes, way) for way, link in links if link.datagram_bytes is not None), default=(limit, ""))
-    if least < limit:
-        text = f"set limits.max_datagram_bytes to {least} (it is {limit}): {way}, larger datagrams are lost"
-        yield Finding(text, "limits.max_datagram_bytes", least)
+    minimum, way = min(((link.datagram_bytes, way) for way, link in links if link.datagram_bytes is not None), default=(limit, ""))
+    if minimum < limit:
+        text = f"set limits.max_datagram_bytes to {minimum} (it is {limit}): {way}, larger datagrams are lost"
+        yield Finding(text, "limits.max_datagram_bytes", minimum)
 
 
 def _clocks(config: ClusterConfig, here: HostReport) -> Iterator[Finding]:
@@ -136,5 +136,5 @@ def _times(config: ClusterConfig, lasts_ms: float) -> Iterator[Finding]:
     for key, (count, reason) in EXCHANGES.items():
         configured = getattr(config.timeouts, key)
         if configured < count * lasts_ms:
-            least = count * ceil(lasts_ms)
-            yield Finding(f"set timeouts.{key} to at least {least} (it is {configured:g}): {reason}", f"timeouts.{key}", least)
+            minimum = count * ceil(lasts_ms)
+            yield Finding(f"set timeouts.{key} to at least {minimum} (it is {configured:g}): {reason}", f"timeouts.{key}", minimum)

@@ -41,11 +41,11 @@ def ended_by_signals() -> Iterator[None]:
             handler(signal.SIGINT, frame)
 
     numbers = [number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) is not signal.SIG_IGN]
-    former = {number: signal.signal(number, interrupt) for number in numbers}
+    previous = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield
     finally:
-        for number, handler in former.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
         if ignored:
             signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -286,8 +286,8 @@ def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any
     for index, address in heard_elsewhere(members).items():
         if config.places[index] in wanted:
             raise StrettoError(
-                f"the member {_text(config.places[index])} runs at {address}, so the change would drop it: first write that address into all"
-                f" files and restart the other replicas, {IN_TURN}"
+                f"the member {_text(config.places[index])} runs at {address}, so the change would drop it: first write that address"
+                f" into all files and restart the other replicas, {IN_TURN}"
             )
 
 

@@ -28,8 +28,8 @@ from stretto.storage.store import codec_of, decode_records, rewrite
 
 def codec_for(files: ReadableFiles, contents: Sequence[File]) -> Codec:
     """The codec that reads these files, in the current or the first format. Raises ConfigurationError if their layout is not known."""
-    today = protocol_of_data(contents[-1].header.identity.protocol).record_types
-    return codec_of([Codec(today), Codec(FIRST_RECORDS)], files, contents)
+    current = protocol_of_data(contents[-1].header.identity.protocol).record_types
+    return codec_of([Codec(current), Codec(FIRST_RECORDS)], files, contents)
 
 
 def convert(data: Path, config: ClusterConfig, index: int) -> bool:
@@ -40,8 +40,8 @@ def convert(data: Path, config: ClusterConfig, index: int) -> bool:
     Data that is damaged, or of another replica, stays as it is. Raises StorageFailure, and ConfigurationError if the directory is in use or
     its layout is not known.
     """
-    former = previous_digests(config)
-    if not data.is_dir() or former.isdisjoint(_owners(data)):
+    previous = previous_digests(config)
+    if not data.is_dir() or previous.isdisjoint(_owners(data)):
         return False
     files = DirectoryFiles(data)
     try:
@@ -51,7 +51,7 @@ def convert(data: Path, config: ClusterConfig, index: int) -> bool:
             return False
         if found.cluster == config.former_data_digest() and not is_of_first_format(files, contents, config):
             return False  # a store takes that as it is
-        records = records_of_today(files, contents, config)
+        records = current_records(files, contents, config)
         if records:
             identity = Identity(config.data_digest(), index, found.protocol)
             rewrite(files, Codec(protocol_of_data(found.protocol).record_types), identity, contents, records)
@@ -65,7 +65,7 @@ def convert(data: Path, config: ClusterConfig, index: int) -> bool:
         files.close()
 
 
-def records_of_today(files: ReadableFiles, contents: Sequence[File], config: ClusterConfig) -> list[Any]:
+def current_records(files: ReadableFiles, contents: Sequence[File], config: ClusterConfig) -> list[Any]:
     """The records in these files, converted if they are of the first format. Raises ConfigurationError if their layout is not known."""
     if not is_of_first_format(files, contents, config):
         return decode_records(codec_for(files, contents), files, contents)
@@ -80,9 +80,9 @@ def is_of_first_format(files: ReadableFiles, contents: Sequence[File], config: C
 
     Raises ConfigurationError if their layout is not known.
     """
-    today, first = Codec(protocol_of_data(contents[-1].header.identity.protocol).record_types), Codec(FIRST_RECORDS)
+    current, first = Codec(protocol_of_data(contents[-1].header.identity.protocol).record_types), Codec(FIRST_RECORDS)
     is_named_so = contents[0].header.identity.cluster == _first_digest(config)
-    return codec_of([first, today] if is_named_so else [today, first], files, contents) is first
+    return codec_of([first, current] if is_named_so else [current, first], files, contents) is first
 
 
 def previous_digests(config: ClusterConfig) -> set[bytes]:

@@ -151,7 +151,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     Raises Corrupt if it is damaged, and ConfigurationError if a replica uses it or it belongs to another cluster.
     """
     from stretto.catalog import protocol_for
-    from stretto.cli.old_data import previous_digests, records_of_today
+    from stretto.cli.old_data import current_records, previous_digests
     from stretto.replication.group import cluster_id_of
     from stretto.replication.records import Known
     from stretto.replication.recovery.stale_disk import MERELY_OLD
@@ -187,7 +187,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
         is_trusted = any(reason in mark.reason for reason in MERELY_OLD)
         if not is_trusted:
             echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
-    records = records_of_today(files, contents, config)
+    records = current_records(files, contents, config)
     check_epoch_file(directory, records)
     cluster_ids = [cluster_id_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
     if epoch is None and not cluster_ids:

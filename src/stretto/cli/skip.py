@@ -37,7 +37,7 @@ class Stuck(NamedTuple):
         return f"{self.method or 'operation'} ({self.session}:{self.number})"
 
     @property
-    def whole_story(self) -> str:
+    def description(self) -> str:
         """The operation, the replicas that it blocks, and for how long."""
         who = f"replica{'' if len(self.replicas) == 1 else 's'} {', '.join(map(str, self.replicas))}"
         return f"{self}, which has been running on {who} for {max(self.replicas.values()):.1f} s"
@@ -93,7 +93,7 @@ def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]
         return next(iter(found.items()))
     if operation in found:
         return operation, found[operation]
-    others = "; ".join(stuck.whole_story for stuck in found.values()) or "no reachable replica is busy with an operation"
+    others = "; ".join(stuck.description for stuck in found.values()) or "no reachable replica is busy with an operation"
     if operation is not None:
         raise StrettoError(f"no replica is busy with {operation}: {others}")
     raise StrettoError(f"there are several operations, name one as SESSION:NUMBER: {others}" if found else others)
@@ -101,8 +101,8 @@ def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]
 
 def _confirm(name: str, stuck: Stuck) -> None:
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{stuck.whole_story}: to skip it without a prompt, name it: stretto log skip {name}")
-    confirm(f"Skip {stuck.whole_story}?")
+        raise click.UsageError(f"{stuck.description}: to skip it without a prompt, name it: stretto log skip {name}")
+    confirm(f"Skip {stuck.description}?")
 
 
 def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> str | None:

@@ -38,13 +38,13 @@ def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: b
     with ExitStack() as opened:
         clusters = {name: opened.enter_context(stretto.connect(file)) for name, file in _files(groups).items()}
         store = opened.enter_context(Store(clusters))
-        mended = store.repair(lost=lost, by_hash=by_hash)
+        repaired = store.repair(lost=lost, by_hash=by_hash)
     if as_json:
-        print_json(mended)
+        print_json(repaired)
         return
-    for part in mended.ranges:
+    for part in repaired.ranges:
         echo(str(part))
-    echo(f"the store is repaired; prepared transactions aborted: {mended.given_up}")
+    echo(f"the store is repaired; prepared transactions aborted: {repaired.given_up}")
 
 
 command.add_command(click.Command("mend", callback=repair.callback, params=repair.params, help="Alias of `repair`.", hidden=True))

@@ -30,11 +30,11 @@ class Replacement:
         self._unfinished, descriptor = _create(self._file, _READABLE if mode is None else mode)
         self.stream: BinaryIO = open(descriptor, "wb")  # noqa: SIM115, as `__exit__` closes it
         with suppress(FileNotFoundError):
-            former = self._file.stat()
-            for owner, group in ((-1, former.st_gid), (former.st_uid, -1)):
+            previous = self._file.stat()
+            for owner, group in ((-1, previous.st_gid), (previous.st_uid, -1)):
                 with suppress(OSError):
                     os.fchown(descriptor, owner, group)
-            os.fchmod(descriptor, former.st_mode & 0o7777)
+            os.fchmod(descriptor, previous.st_mode & 0o7777)
 
     def finish(self, *, is_new: bool = False) -> None:
         """Make the new file durable, and give it its name. `is_new`: raise FileExistsError if a file has that name."""

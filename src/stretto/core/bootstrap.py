@@ -156,10 +156,10 @@ class Beginning:
         """Record a reply. Request the bootstrap once all members are ready."""
         if type(message) is not BeginReply or message.nonce != self._nonce or source >= self._n:
             return
-        former, self.answers[source] = self.answers.get(source), message
+        previous, self.answers[source] = self.answers.get(source), message
         if self.server_nonces or self.objections:
             return
-        if former is None or former.server_nonce != message.server_nonce:
+        if previous is None or previous.server_nonce != message.server_nonce:
             self._since_ns[source] = self._port.now_ns
             self.ready.discard(source)
         if self._port.now_ns - self._since_ns[source] >= self._listen_ns:

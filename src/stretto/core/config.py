@@ -304,7 +304,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """This configuration in the members' epoch. If it is of that epoch already, it keeps addresses that are not reordered."""
         epoch, named = Epoch(membership.epoch, membership.cluster.hex()), membership.replicas
         is_of_epoch = self.epoch == epoch and self.n == len(named)
-        if is_of_epoch and all(own == former or own not in named for own, former in zip(self.places, named, strict=True)):
+        if is_of_epoch and all(own == previous or own not in named for own, previous in zip(self.places, named, strict=True)):
             return self
         return msgspec.structs.replace(self, replicas=tuple(Member(host, port) for host, port in named), epoch=epoch)
 
@@ -443,13 +443,13 @@ def parse(table: dict[str, Any]) -> ClusterConfig:
 def with_present_names(table: dict[str, Any]) -> dict[str, Any]:
     """Return the same data with previous names of settings replaced by their current names."""
     renamed = dict(table)
-    for name, former in SETTINGS.items():
+    for name, previous in SETTINGS.items():
         if not isinstance(settings := table.get(name), dict):
             continue
-        for old, new in former.items():
+        for old, new in previous.items():
             if old in settings and new in settings:
                 raise ConfigurationError(f"is the previous name of {new}, which is also set; remove one of them", key=f"{name}.{old}")
-        renamed[name] = {former.get(key, key): value for key, value in settings.items()}
+        renamed[name] = {previous.get(key, key): value for key, value in settings.items()}
     return renamed
 
 

@@ -27,15 +27,15 @@ class Relation(NamedTuple):
         factor = f"{self.factor} * " if self.factor > 1 else ""
         return f"`{self.key}` ≥ {factor}`{self.other}`{f' + {self.extra}' if self.extra else ''}"
 
-    def least(self, settings: msgspec.Struct) -> float:
+    def minimum(self, settings: msgspec.Struct) -> float:
         """The smallest `key` that fits the present `other`."""
         value: float = self.factor * getattr(settings, self.other) + self.extra
         return value
 
-    def most(self, settings: msgspec.Struct) -> float:
+    def maximum(self, settings: msgspec.Struct) -> float:
         """The largest `other` that fits the present `key`."""
-        room: float = getattr(settings, self.key) - self.extra
-        return room if self.factor == 1 else room / self.factor
+        available: float = getattr(settings, self.key) - self.extra
+        return available if self.factor == 1 else available / self.factor
 
 
 _MESSAGE_BYTES = 1_024
@@ -81,17 +81,17 @@ def fitted(table: str, settings: Settings, chosen: Collection[str]) -> Settings:
     relations = [relation for relation in RELATIONS if relation.table == table]
     fixed = set(chosen)
     for relation in relations:
-        if relation.key not in chosen and getattr(settings, relation.key) < (least := relation.least(settings)):
-            settings = msgspec.structs.replace(settings, **{relation.key: least})
+        if relation.key not in chosen and getattr(settings, relation.key) < (minimum := relation.minimum(settings)):
+            settings = msgspec.structs.replace(settings, **{relation.key: minimum})
             fixed.add(relation.key)
     for relation in reversed(relations):
-        value, least = getattr(settings, relation.key), relation.least(settings)
-        if value >= least:
+        value, minimum = getattr(settings, relation.key), relation.minimum(settings)
+        if value >= minimum:
             continue
-        if relation.other in fixed or relation.most(settings) <= 0:
+        if relation.other in fixed or relation.maximum(settings) <= 0:
             other = getattr(settings, relation.other)
-            reason = f"{value:.15g} contradicts {relation.other} = {other:.15g}; use at least {least:.15g}: {relation.reason}"
+            reason = f"{value:.15g} contradicts {relation.other} = {other:.15g}; use at least {minimum:.15g}: {relation.reason}"
             raise ConfigurationError(reason, key=f"{table}.{relation.key}")
         if relation.other != _NEVER_SHORTER:
-            settings = msgspec.structs.replace(settings, **{relation.other: relation.most(settings)})
+            settings = msgspec.structs.replace(settings, **{relation.other: relation.maximum(settings)})
     return settings

@@ -63,13 +63,13 @@ class History:
         self, time_s: float, config: ClusterConfig, members: Members, own_calls: int, latency_ms: tuple[float | None, float | None]
     ) -> None:
         """Record the members' replies. `own_calls`: how many operations since the last poll were the dashboard's."""
-        former = {member["address"]: member for member in self.state[1]}
-        if former:
-            self.events += _changes(time_s, config, former, members)
+        previous = {member["address"]: member for member in self.state[1]}
+        if previous:
+            self.events += _changes(time_s, config, previous, members)
         statuses = statuses_of(members)
         addresses = [member["address"] for member in members]
         self.events += self._new_leader(time_s, config, statuses)
-        if former and time_s > self._asked_s:
+        if previous and time_s > self._asked_s:
             pairs = [(self._statuses.get(addresses[index], SILENT), status) for index, status in enumerate(statuses[: config.n])]
             operations, queries, rolled_back = _rates(pairs, time_s - self._asked_s, own_calls)
             share = one_round_trip_share(config, members)
@@ -81,20 +81,22 @@ class History:
         address = leader_of(config, statuses)
         if address is not None:
             status = statuses[address]
-            former, self._leader = self._leader, (status.epoch, status.view, address)
-            if former not in (None, self._leader):
+            previous, self._leader = self._leader, (status.epoch, status.view, address)
+            if previous not in (None, self._leader):
                 yield Event(time_s, "view", f"replica {address} leads view {status.view}")
 
 
-def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, Any]], members: Members) -> Iterator[Event]:
+def _changes(time_s: float, config: ClusterConfig, previous: dict[str, dict[str, Any]], members: Members) -> Iterator[Event]:
     """Events for members that joined, left, failed or recovered. `previous`: their previous replies, by HOST:PORT."""
     present = {member["address"]: member for member in members}
-    came, left = (", ".join(sorted(these - others)) for these, others in ((present.keys(), former.keys()), (former.keys(), present.keys())))
+    came, left = (
+        ", ".join(sorted(these - others)) for these, others in ((present.keys(), previous.keys()), (previous.keys(), present.keys()))
+    )
     if came or left:
         changes = [f"{host_ports} {what}" for host_ports, what in ((came, "joined"), (left, "left")) if host_ports]
         yield Event(time_s, "members", f"the members changed: {', '.join(changes)}")
     for address, (host_port, now) in enumerate(present.items()):
-        if host_port in former and former[host_port]["state"] != now["state"]:
+        if host_port in previous and previous[host_port]["state"] != now["state"]:
             is_back = now["state"] == "running"
             what = "replies again" if is_back else "does not reply"
             yield Event(time_s, "back" if is_back else "lost", f"{spoken_name(config, address)} {what}")
@@ -102,11 +104,11 @@ def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, A
 
 def _rates(replicas: Sequence[tuple[MemberStatus, MemberStatus]], seconds: float, own_calls: int) -> tuple[float | None, ...]:
     """Operations, queries and rollbacks per second. `replicas`: the status of each, then and now."""
-    same = [(former, status) for former, status in replicas if former.pid == status.pid]
+    same = [(previous, status) for previous, status in replicas if previous.pid == status.pid]
 
     def both(counter: _Counter) -> list[tuple[int, int]]:
         """The count then and now, of each process that reported it both times."""
-        counts = ((counter(former), counter(status)) for former, status in same)
+        counts = ((counter(previous), counter(status)) for previous, status in same)
         return [(before, now) for before, now in counts if before is not None and now is not None]
 
     def grown(counter: _Counter) -> float | None:

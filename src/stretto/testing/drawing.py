@@ -173,8 +173,8 @@ def _integers(info: types.IntType) -> st.SearchStrategy[int]:
 def _sized(make: Any, few: list[Any], info: Any) -> st.SearchStrategy[Any]:
     """Values of the allowed lengths, and often one of `few`."""
     fitting = [value for value in few if _fits(value, info)]
-    least = info.min_length or 0
-    general = make(min_size=least, max_size=info.max_length if info.max_length is not None else least + 20)
+    minimum = info.min_length or 0
+    general = make(min_size=minimum, max_size=info.max_length if info.max_length is not None else minimum + 20)
     return st.one_of(st.sampled_from(fitting), general) if fitting else general
 
 

@@ -36,7 +36,7 @@ class TimeLimit:
 
     def __enter__(self) -> TimeLimit:
         if self._is_main:
-            self._former_handler = signal.signal(signal.SIGVTALRM, self._check)
+            self._previous_handler = signal.signal(signal.SIGVTALRM, self._check)
             signal.setitimer(signal.ITIMER_VIRTUAL, _CHECK_SECONDS, _CHECK_SECONDS)
             self._waker.start()
         return self
@@ -47,7 +47,7 @@ class TimeLimit:
             self._waker.join()
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
             signal.signal(signal.SIGVTALRM, signal.SIG_IGN)  # discards one that is pending
-            signal.signal(signal.SIGVTALRM, self._former_handler or signal.SIG_DFL)
+            signal.signal(signal.SIGVTALRM, self._previous_handler or signal.SIG_DFL)
 
     def _wake(self, thread: int) -> None:
         """The timer counts processor time, so it does not fire while an operation waits."""
