@@ -256,7 +256,7 @@ def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
         ("stretto.core.a", "from importlib import import_module", "uses importlib.import_module"),
     ],
 )
-def test_the_checker_finds_what_is_planted(name: str, source: str, expected: str) -> None:
+def test_checker_finds_planted_violations(name: str, source: str, expected: str) -> None:
     found = problems(Module(name, source))
     assert len(found) >= 1
     assert all(expected in problem for problem in found), found
@@ -275,7 +275,7 @@ def test_the_checker_finds_what_is_planted(name: str, source: str, expected: str
         ("stretto.core.a", "def time(): ...\ntime()\nself.time.random()"),
     ],
 )
-def test_the_checker_leaves_alone_what_is_allowed(name: str, source: str) -> None:
+def test_checker_accepts_allowed_code(name: str, source: str) -> None:
     assert problems(Module(name, source)) == []
 
 

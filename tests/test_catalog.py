@@ -15,7 +15,7 @@ from stretto.core.state_machine import VersionedMachine
 from stretto.services.service import ServiceMachine
 
 
-def test_every_protocol_that_is_named_is_there() -> None:
+def test_every_listed_protocol_loads() -> None:
     assert catalog.protocol_names()
     for name in catalog.protocol_names():
         assert catalog.protocol(name).name == name
@@ -75,7 +75,7 @@ def test_sequencers_are_for_a_protocol_that_has_them() -> None:
         ("from stretto import Service\nclass Thing(Service): pass", "own_service_f:Thing", "TypeError: Thing has no method"),
     ],
 )
-def test_a_service_that_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, name: str, reason: str) -> None:
+def test_invalid_service_name_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, name: str, reason: str) -> None:
     (tmp_path / f"{name.partition(':')[0]}.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(ConfigurationError) as caught:

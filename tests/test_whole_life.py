@@ -177,7 +177,7 @@ def machines(network: Network, tmp_path: Path) -> Iterator[list[Machine]]:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("network", [5], indirect=True)
-def test_a_cluster_lives_for_years(operator: Operator, machines: list[Machine]) -> None:
+def test_cluster_survives_its_whole_lifecycle(operator: Operator, machines: list[Machine]) -> None:
     operator.run("keys", "new")
     operator.run("keys", "client", "shop")
     members = machines[:3]

@@ -79,7 +79,7 @@ def test_scan_gives_pairs_in_order(store: Local) -> None:
             store.scan(b"", limit)
 
 
-def test_sizes_are_limited_wherever_values_are_made(store: Local) -> None:
+def test_every_write_enforces_size_limits(store: Local) -> None:
     long_key, long_value = bytes(MAX_KEY_BYTES + 1), bytes(MAX_VALUE_BYTES + 1)
     for call in (store.put, store.append):
         with pytest.raises(KeyTooLong, match="a key of 1025 bytes; at most 1024"):
@@ -103,7 +103,7 @@ def test_the_largest_compare_and_set_fits_a_request() -> None:
 
 
 @pytest.mark.thorough
-def test_it_can_be_replicated() -> None:
+def test_store_passes_check_service() -> None:
     check_service(KeyValueStore, max_examples=30)
     numbers = st.integers(-(2**63), 2**63 - 1).map(lambda number: b"%d" % number)
     check_service(KeyValueStore, arguments={"put": {"value": numbers}, "scan": {"limit": st.integers(0, 3)}}, max_examples=20)

@@ -58,7 +58,7 @@ def healthy(check: Callable[[], dict[str, Any]]) -> dict[str, Any]:
 
 
 @pytest.mark.thorough
-def test_before_the_first_start_and_while_it_runs(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_works_before_bootstrap_and_on_a_running_cluster(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     before = healthy(lambda: check(cluster, capsys, "--data", str(cluster.data[0])))
     assert before["places"].keys() == {"here"}
     assert (before["one_round_trip_share"], before["deadlines_pay"]) == (None, None)
@@ -85,14 +85,16 @@ def test_before_the_first_start_and_while_it_runs(cluster: LocalCluster, capsys:
 
 
 @pytest.mark.thorough
-def test_there_is_nobody_to_answer_for_where_all_run(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_is_refused_when_all_members_run(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.start()
     assert run(["check", "--config", str(cluster.file), "--serve"]) == 2
     assert "no member has both an address of this machine and a free port" in capsys.readouterr().err
 
 
 @pytest.mark.thorough
-def test_from_machine_to_machine(network: Network, tmp_path: Path, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
+def test_check_finds_network_faults_between_machines(
+    network: Network, tmp_path: Path, start_stretto: Callable[..., subprocess.Popen[str]]
+) -> None:
     """One machine receives no multicast, and packets to and from another may be smaller than the interfaces of the others say."""
     members = tuple(Member(host_address(index), 7000) for index in range(3))
     config = ClusterConfig(members, service=NULL, multicast=Multicast("239.83.84.1", 7100), security="none").validate()

@@ -22,11 +22,11 @@ def seen(sync_ms: float = 0.5, **changes: Any) -> dict[str, HostReport]:
     return {HERE: HostReport(links), "replicas[1]": HostReport({}, Spread(sync_ms / 2, sync_ms))}
 
 
-def test_what_fits_has_no_findings() -> None:
+def test_fitting_configuration_has_no_findings() -> None:
     assert findings(CONFIG, seen()) == []
 
 
-def test_a_slow_disk_needs_longer_times() -> None:
+def test_slow_disk_needs_longer_timeouts() -> None:
     reports = seen(sync_ms=35)
     assert exchange_ms(reports) == 70.2
     found = findings(CONFIG, reports)
@@ -37,7 +37,7 @@ def test_a_slow_disk_needs_longer_times() -> None:
 
 @pytest.mark.parametrize("timeouts", [Timeouts(), Timeouts(sync_interval_ms=200, sync_timeout_ms=400, leader_timeout_ms=400)])
 @pytest.mark.parametrize("round_trip_ms", [0.1, 5.05, 10.2, 33.3, 250, 3_000])
-def test_what_is_advised_fits_and_contradicts_nothing(timeouts: Timeouts, round_trip_ms: float) -> None:
+def test_advised_settings_fit_and_are_consistent(timeouts: Timeouts, round_trip_ms: float) -> None:
     reports = seen(round_trip_ms=Spread(round_trip_ms, round_trip_ms))
     config = msgspec.structs.replace(CONFIG, timeouts=timeouts).validate()
     advised = {finding.key.removeprefix("timeouts."): finding.value for finding in findings(config, reports) if finding.key}
@@ -62,16 +62,16 @@ def test_what_is_advised_fits_and_contradicts_nothing(timeouts: Timeouts, round_
         ({"clock_ms": -2_500.0}, "set the clock of replicas[1], preferably with NTP: it is 2.5 s behind the median"),
     ],
 )
-def test_each_trouble_is_a_finding(changes: dict[str, float], expected: str) -> None:
+def test_each_problem_is_a_finding(changes: dict[str, float], expected: str) -> None:
     [finding] = findings(CONFIG, seen(**changes))
     assert finding.text.startswith(expected)
 
 
-def test_a_member_that_does_not_answer_says_nothing_about_the_network() -> None:
+def test_silent_member_causes_no_network_findings() -> None:
     nothing: dict[str, Any] = {"answered": 0.0, "multicast": None, "round_trip_ms": None, "clock_ms": None, "datagram_bytes": None}
     assert findings(CONFIG, seen(**nothing)) == []
 
 
-def test_every_time_that_waits_for_others_is_compared() -> None:
+def test_every_timeout_that_waits_for_peers_is_checked() -> None:
     """The others are a shortest time, and one that is no waiting."""
     assert set(Timeouts.__struct_fields__) - EXCHANGES.keys() == {"conflict_interval_ms", "max_clock_skew_ms"}

@@ -42,7 +42,7 @@ SERVICE = "stretto.apps.kv:KeyValueStore"
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
-def test_a_backup_under_load_begins_a_larger_cluster(tmp_path: Path, durability: Durability) -> None:
+def test_backup_under_load_restores_into_a_larger_cluster(tmp_path: Path, durability: Durability) -> None:
     """It has all that had returned before, and a prefix of what was called meanwhile. What began with it recovers as ever."""
     previous = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, checkpoint_operations=200)))
     file = tmp_path / "kept.backup"
@@ -146,7 +146,7 @@ def write_on(store: KeyValueStore, number: int, ends: threading.Event) -> None:
 
 
 @pytest.mark.thorough
-def test_what_one_disk_has_is_rescued(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_rescue_from_a_single_data_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     previous = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, durability="disk")))
     try:
         previous.start()
@@ -249,7 +249,7 @@ def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(mon
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 20, b"\xaa")
 
 
-def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
+def test_backup_refuses_an_observer_with_another_cluster_id(monkeypatch):
     """Its log is longer than that of the restored cluster, and lacks all calls since."""
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: serving)
@@ -281,7 +281,7 @@ def running_with_a_key(previous, new):
 
 
 @pytest.mark.thorough
-def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monkeypatch):
+def test_interrupted_restore_resumes_at_the_next_start(tmp_path, monkeypatch):
     """The replicas have agreed on their first start, and die while they load the backup."""
     (fault := tmp_path / "fault").touch()
     (tmp_path / "frail.py").write_text(FRAIL.format(fault=str(fault)))
@@ -299,7 +299,7 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
     assert not (new.directory / "restoring").exists()
 
 
-def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch):
+def test_backup_refuses_new_members_that_lack_the_end_of_the_previous_epoch(monkeypatch):
     """The cluster grows from one to three, and the first member is silent. The others were only close behind it."""
     config = loopback_config(3, "adaptive", SERVICE)
     began = msgspec.to_builtins(Membership(1, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b""))
@@ -315,7 +315,7 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
 
 
 @pytest.mark.thorough
-def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkeypatch, capsys):
+def test_backup_fails_if_the_cluster_is_recreated_meanwhile(tmp_path, monkeypatch, capsys):
     """The file would have the previous cluster ID, so a restore would refuse every call in it."""
     config = patient(loopback_config(1, "adaptive", SERVICE))
     previous, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
@@ -336,7 +336,7 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["disk", "memory"])
-def test_a_restore_that_was_interrupted_before_any_replica_ran_goes_on(tmp_path, monkeypatch, durability):
+def test_restore_interrupted_before_any_replica_ran_resumes(tmp_path, monkeypatch, durability):
     previous, new = (
         LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability=durability))) for n in (1, 3)
     )
@@ -378,7 +378,7 @@ def test_calls_before_a_whole_checkpoint_are_not_named_as_missing(following, lac
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_repeated", [False, True])
-def test_a_restore_goes_on_with_the_replicas_that_a_killed_command_has_left(tmp_path, monkeypatch, is_repeated):
+def test_restore_resumes_with_the_replicas_that_a_killed_command_left(tmp_path, monkeypatch, is_repeated):
     previous, new = (LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability="disk"))) for n in (1, 3))
     with running_with_a_key(previous, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(previous.file)]) == 0
@@ -395,7 +395,7 @@ def test_a_restore_goes_on_with_the_replicas_that_a_killed_command_has_left(tmp_
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_running", [False, True])
-def test_a_restore_that_ended_after_its_command_was_killed_excuses_no_later_one(tmp_path, capsys, is_running):
+def test_restore_that_finished_after_its_command_was_killed_permits_no_second_one(tmp_path, capsys, is_running):
     """The replicas have state and would ignore the file, which may hold another backup by now."""
     previous, new = (LocalCluster.create(tmp_path / name, patient(loopback_config(1, "adaptive", KV, durability="disk"))) for name in "ab")
     with running_with_a_key(previous, new):
@@ -410,7 +410,7 @@ def test_a_restore_that_ended_after_its_command_was_killed_excuses_no_later_one(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("durability", "is_stopped"), [("disk", False), ("disk", True), ("memory", True)])
-def test_a_restore_that_begin_has_finished_does_not_go_on(tmp_path, durability, is_stopped):
+def test_restore_finished_by_begin_does_not_resume(tmp_path, durability, is_stopped):
     """A killed command has left its note. In memory, the next start would begin with the backup once more."""
     config = partial(loopback_config, 1, "adaptive", KV, durability=durability)
     previous, new = (LocalCluster.create(tmp_path / name, patient(config())) for name in "ab")
@@ -425,7 +425,7 @@ def test_a_restore_that_begin_has_finished_does_not_go_on(tmp_path, durability, 
 
 
 @pytest.mark.thorough
-def test_a_restore_that_is_refused_for_one_replica_with_state_does_not_go_on(tmp_path):
+def test_restore_refused_for_a_replica_with_state_does_not_resume(tmp_path):
     cluster = LocalCluster.create(tmp_path, patient(loopback_config(3, "adaptive", KV, durability="disk")))
     with running_with_a_key(cluster, cluster):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(cluster.file)]) == 0
@@ -436,14 +436,14 @@ def test_a_restore_that_is_refused_for_one_replica_with_state_does_not_go_on(tmp
     assert not (tmp_path / "restoring").exists()
 
 
-def test_a_backup_is_not_made_from_a_member_of_another_life(monkeypatch):
+def test_backup_ignores_a_member_with_another_cluster_id(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     replies = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies[index])
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
-def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_grown(monkeypatch):
+def test_backup_of_a_grown_cluster_refuses_a_majority_of_previous_members(monkeypatch):
     grown = loopback_config(5, "adaptive", SERVICE)
     cut_off = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 22, "last_position": 22}
     cut_off["membership"] = msgspec.to_builtins(Membership(1, grown.cluster_digest(), b"\xaa", grown.places, (1, 2, 3, 4, 5), 0, 20, b""))
@@ -453,7 +453,7 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
 
 
 @pytest.mark.parametrize("has_present_file", [True, False])
-def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_backup_must_go(monkeypatch, has_present_file):
+def test_replicas_of_an_ended_epoch_do_not_set_the_backup_target(monkeypatch, has_present_file):
     """Two members are in the previous epoch. Then one of them enters a later one, far behind the third."""
     config = loopback_config(3, "adaptive", SERVICE)
     members = Membership(2, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b"")
@@ -466,7 +466,7 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
         _wait_until_committed(config.with_members(members) if has_present_file else config, None)
 
 
-def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatch):
+def test_replica_with_two_dns_names_counts_once_for_a_backup(monkeypatch):
     cut_off = {"address": 1, "status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1}
     cut_off |= {"committed": 12, "last_position": 12}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: cut_off if index < 2 else None)

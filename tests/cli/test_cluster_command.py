@@ -67,7 +67,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.thorough
-def test_the_store(kv: Callable[..., tuple[int, str, str]]) -> None:
+def test_kv_commands(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("get", "a") == (1, "", "stretto: 'a' has no value\n")
     assert kv("put", "a", "hello") == (0, "", "")
     assert kv("append", "a", " world") == (0, "11\n", "")
@@ -105,7 +105,7 @@ def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
 
 
 @pytest.mark.parametrize(("text", "value"), [(r'"a\/b"', "a/b"), (r'"\ud83d\ude00"', "\U0001f600"), ("'a'", "a")])
-def test_an_argument_in_json_means_what_json_says(text, value):
+def test_json_argument_is_parsed_as_json(text, value):
     assert _value("name", str, text) == value
 
 
@@ -162,7 +162,7 @@ def test_a_table_shows_brackets_and_colons_as_they_are(capsys):
     assert "02:cd:00" in shown
 
 
-def test_an_argument_that_is_no_text_is_bytes():
+def test_undecodable_argument_is_passed_as_bytes():
     assert _value("key", bytes, "\udcff") == b"\xff"
 
 
@@ -174,7 +174,7 @@ def test_a_result_as_json_may_have_any_keys():
     assert json.loads(_as_json([{(1, "a"): {True: 2, None: 3}}])) == {"result": [{'[1, "a"]': {"true": 2, "null": 3}}]}
 
 
-def test_a_result_as_json_keeps_what_is_infinite():
+def test_json_result_keeps_infinities():
     result = (float("inf"), b"\xff", {1: Order("th\xe9")}, Decimal("1.10"))
     assert _as_json(result) == '{"result":[Infinity,"/w==",{"1":{"item":"th\xe9","count":1}},"1.10"]}'
 
@@ -188,7 +188,7 @@ def test_a_single_replica_is_not_told_to_restart_for_another_durability(tmp_path
     assert "make a backup" in capsys.readouterr().err
 
 
-def test_the_store_says_what_is_wrong(kv: Callable[..., tuple[int, str, str]]) -> None:
+def test_kv_commands_report_errors(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("put", "word", "x")[0] == 0
     status, _, error = kv("incr", "word")
     assert (status, "no decimal number" in error) == (1, True)
@@ -270,7 +270,7 @@ def test_the_loss_of_a_majority_in_memory_mode_is_reported(directory: Path, caps
 
 
 @pytest.mark.thorough
-def test_another_durability_is_said_and_loses_nothing(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_changed_durability_is_reported_and_loses_nothing(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, replicas in memory were said to be on disk; and data on disk was said to be lost, with advice that did not help."""
     cluster = init(directory, capsys)
     store(directory, capsys, "put", "a", "1")
@@ -292,7 +292,7 @@ def test_another_durability_is_said_and_loses_nothing(directory: Path, capsys: p
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
-def test_what_is_on_disk_outlives_all_replicas(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_data_on_disk_survives_a_restart_of_all_replicas(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
     store(directory, capsys, "put", "a", "1")
     kill(cluster, 0, 1, 2)
@@ -335,7 +335,7 @@ def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, ca
 
 
 @pytest.mark.thorough
-def test_a_cluster_in_memory_starts_anew_after_its_members_have_changed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_in_memory_cluster_is_recreated_after_a_membership_change(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
     first, second, _ = (f"{host}:{port}" for host, port in cluster.config.places)
     assert run(["member", "replace", first, second, "--config", str(cluster.file)]) == 2
@@ -404,7 +404,7 @@ def test_up_says_that_it_takes_over_a_dead_member(grown, capsys):
 
 
 @pytest.mark.thorough
-def test_a_grown_cluster_without_a_majority_is_no_first_start(grown, capsys):
+def test_grown_cluster_without_a_majority_is_not_bootstrapped(grown, capsys):
     cluster, joined = grown
     joined[0].kill()
     joined[0].wait()
@@ -414,7 +414,7 @@ def test_a_grown_cluster_without_a_majority_is_no_first_start(grown, capsys):
 
 
 @pytest.mark.thorough
-def test_a_member_elsewhere_that_does_not_serve_is_not_called_up(grown, capsys, monkeypatch):
+def test_remote_member_that_does_not_serve_is_not_reported_as_up(grown, capsys, monkeypatch):
     monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.1)
     cluster, joined = grown
     monkeypatch.setattr("stretto.runtime.local.cluster.in_service", lambda metrics: metrics and metrics["pid"] != joined[0].pid)
@@ -486,7 +486,7 @@ def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsy
 
 
 @pytest.mark.thorough
-def test_a_first_start_that_did_not_come_about_can_be_tried_again(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failed_bootstrap_can_be_retried(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = loopback_config(3, "speculative", "stretto.core.state_machine:NullMachine", durability="disk")
     cluster = LocalCluster.create(directory, config)
     cluster.data[2].touch()
@@ -499,7 +499,7 @@ def test_a_first_start_that_did_not_come_about_can_be_tried_again(directory: Pat
 
 
 @pytest.mark.thorough
-def test_what_takes_long_to_load_is_waited_for(
+def test_up_waits_for_a_slowly_loading_replica(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.5)
@@ -514,7 +514,7 @@ def test_what_takes_long_to_load_is_waited_for(
 
 
 @pytest.mark.thorough
-def test_ctrl_c_ends_what_does_not_serve_yet_and_nothing_else(
+def test_ctrl_c_stops_only_replicas_that_do_not_serve_yet(
     directory: Path, monkeypatch: pytest.MonkeyPatch, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]), prepend=":")
@@ -531,7 +531,7 @@ def test_ctrl_c_ends_what_does_not_serve_yet_and_nothing_else(
     assert [pid_file.pid() for pid_file in cluster.pid_files] == [before[0], None, before[2]]
 
 
-def test_a_replica_that_is_stopped_is_silent_and_ended_all_the_same(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suspended_replica_shows_as_silent_and_down_stops_it(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.runtime.local.cluster.STOP_SECONDS", 0.2)
     cluster = LocalCluster.create(directory, loopback_config(1, "unreplicated", "stretto.core.state_machine:NullMachine"))
     cluster.start()
@@ -542,7 +542,7 @@ def test_a_replica_that_is_stopped_is_silent_and_ended_all_the_same(directory: P
 
 
 @pytest.mark.thorough
-def test_up_does_not_call_a_replica_up_that_does_not_answer(
+def test_up_does_not_report_a_silent_replica_as_up(
     directory: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = init(directory, capsys)
@@ -557,7 +557,7 @@ def test_up_does_not_call_a_replica_up_that_does_not_answer(
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
-def test_a_port_in_use_is_said_with_its_user(directory: Path, capsys: pytest.CaptureFixture[str], kind: socket.SocketKind) -> None:
+def test_port_in_use_is_reported_with_its_owner(directory: Path, capsys: pytest.CaptureFixture[str], kind: socket.SocketKind) -> None:
     cluster = LocalCluster.create(directory, loopback_config(3, "speculative", "stretto.core.state_machine:NullMachine"))
     port = cluster.config.replicas[2].port
     with socket.socket(socket.AF_INET, kind) as taken:
@@ -572,7 +572,7 @@ def test_a_port_in_use_is_said_with_its_user(directory: Path, capsys: pytest.Cap
 
 
 @pytest.mark.thorough
-def test_a_copy_of_a_running_cluster_is_another_one(running: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_copied_directory_is_a_separate_cluster(running: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(running, copy)
     before = LocalCluster(running).status()
@@ -603,7 +603,7 @@ def test_a_copy_of_a_running_cluster_is_another_one(running: Path, tmp_path: Pat
         (["--service", "kv"], "is not of the form"),
     ],
 )
-def test_what_init_refuses(directory: Path, arguments: list[str], part: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_init_refuses_invalid_options(directory: Path, arguments: list[str], part: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["cluster", "init", *arguments, str(directory)]) == 2
     assert part in capsys.readouterr().err
     assert not (directory / "cluster.toml").exists()
@@ -633,7 +633,7 @@ def test_a_directory_without_a_cluster(tmp_path: Path, name: str, capsys: pytest
     assert "no such file" in capsys.readouterr().err
 
 
-def test_the_store_of_a_cluster_that_is_down(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_kv_fails_when_the_cluster_is_down(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = loopback_config(3, "speculative", "stretto.apps.kv:KeyValueStore")
     text = config.to_toml() + "\n[timeouts]\nrequest_timeout_ms = 200\n"
     (directory / "cluster.toml").write_text(text)
@@ -641,7 +641,7 @@ def test_the_store_of_a_cluster_that_is_down(directory: Path, capsys: pytest.Cap
     assert "no replica answered" in capsys.readouterr().err
 
 
-def test_the_store_of_a_cluster_with_another_service(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_kv_refuses_another_service(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     LocalCluster.create(tmp_path, loopback_config(3, "speculative", "stretto.core.state_machine:NullMachine"))
     assert run(["kv", "get", "--config", str(tmp_path / "cluster.toml"), "a"]) == 2
     assert "is not a key-value store" in capsys.readouterr().err
@@ -656,7 +656,7 @@ def test_the_nearest_configuration_is_found(running: Path, monkeypatch: pytest.M
     assert capsys.readouterr().out == "yes\n"
 
 
-def test_sigterm_ends_a_replica_cleanly(directory: Path) -> None:
+def test_sigterm_stops_a_replica_cleanly(directory: Path) -> None:
     cluster = LocalCluster.create(directory, loopback_config(1, "unreplicated", "stretto.core.state_machine:NullMachine"))
     cluster.start()
     pid = cluster.pid_files[0].pid()
@@ -666,7 +666,7 @@ def test_sigterm_ends_a_replica_cleanly(directory: Path) -> None:
     assert "SIGTERM" in cluster.logs[0].read_text().splitlines()[-1]
 
 
-def test_down_ends_a_replica_that_the_configuration_no_longer_has(directory: Path) -> None:
+def test_down_stops_a_replica_that_the_configuration_no_longer_lists(directory: Path) -> None:
     service = "stretto.core.state_machine:NullMachine"
     cluster = LocalCluster.create(directory, loopback_config(3, "speculative", service))
     cluster.start()

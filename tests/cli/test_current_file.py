@@ -193,7 +193,7 @@ def test_restore_spares_an_observer_with_the_last_copy(deployment):
 
 
 @pytest.mark.thorough
-def test_empty_replicas_begin_nothing_while_a_member_may_have_state(deployment):
+def test_empty_replicas_do_not_bootstrap_while_a_member_may_have_state(deployment):
     deployment.create("A")
     deployment.change("add", "BC")
     deployment.retry("backup", "make", "kept")

@@ -94,7 +94,7 @@ def test_only_a_view_that_was_entered_is_shown(tmp_path, capsys, records, entere
     assert (found["epoch"], found["view"]) == entered
 
 
-def test_text_for_people(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_output(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["log", "inspect", str(data)]) == 0
     title, *lines = capsys.readouterr().out.splitlines()
     assert title == "replica 2, protocol speculative, no view is known"
@@ -106,7 +106,7 @@ def test_text_for_people(data: Path, capsys: pytest.CaptureFixture[str]) -> None
     ]
 
 
-def test_it_changes_nothing_and_works_while_the_replica_runs(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspection_is_read_only_and_works_while_the_replica_runs(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     disk = Disk(data, SPECULATIVE, CONFIG, 2)
     before = {file.name: file.read_bytes() for file in data.iterdir()}
     assert log(capsys, "verify", str(data)) == {
@@ -121,7 +121,7 @@ def test_it_changes_nothing_and_works_while_the_replica_runs(data: Path, capsys:
     disk.close()
 
 
-def test_a_torn_end(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_torn_tail_is_reported(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     segment = data / "log-0000000002.seg"
     segment.write_bytes(segment.read_bytes()[:-20])
     found = log(capsys, "verify", str(data))
@@ -132,7 +132,7 @@ def test_a_torn_end(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert f"the last {found['torn_bytes']} bytes of log-0000000002.seg are torn" in capsys.readouterr().out
 
 
-def test_damage(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_corruption_is_reported(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     segment = data / "log-0000000002.seg"
     content = bytearray(segment.read_bytes())
     content[70] ^= 8
@@ -157,7 +157,7 @@ def test_wrong_use(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize(("name", "reason"), [("distrusted", "must not be used again: other results"), ("epoch", "is damaged")])
-def test_verify_does_not_call_ok_what_a_start_refuses(data: Path, capsys: pytest.CaptureFixture[str], name: str, reason: str) -> None:
+def test_verify_rejects_data_that_a_restart_would_reject(data: Path, capsys: pytest.CaptureFixture[str], name: str, reason: str) -> None:
     (data / name).write_text("other results")
     assert run(["log", "verify", str(data)]) != 0
     assert reason in "".join(capsys.readouterr())

@@ -14,7 +14,7 @@ from stretto.cli import lazy, main
 from stretto.core.errors import ConfigurationError, RequestTimeout
 
 
-def test_every_command_that_is_listed_is_there() -> None:
+def test_every_listed_command_exists() -> None:
     context = click.Context(main.stretto)
     for name in main.stretto.list_commands(context):
         command = main.stretto.get_command(context, name)
@@ -32,7 +32,7 @@ def test_help_imports_no_command() -> None:
     assert "cluster" in result.stdout
 
 
-def test_it_is_a_module_too() -> None:
+def test_runs_with_python_m() -> None:
     result = subprocess.run([sys.executable, "-m", "stretto", "--version"], capture_output=True, text=True, check=True)
     assert result.stdout.startswith("stretto 0.")
 
@@ -86,7 +86,7 @@ def test_wrong_use_is_one_line(
         ("cluster init --durabilty disk", "--durability"),
     ],
 )
-def test_what_was_meant_is_suggested(line, meant, capsys):
+def test_mistyped_command_gets_a_suggestion(line, meant, capsys):
     assert main.run(line.split()) == 2
     assert re.search(rf"Did you mean:? '?{meant}\W", capsys.readouterr().err)
 
@@ -102,7 +102,7 @@ def test_what_was_meant_is_suggested(line, meant, capsys):
         (KeyboardInterrupt(), 130, "\n"),
     ],
 )
-def test_how_a_command_ends(
+def test_exit_statuses(
     error: BaseException, status: int, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     @click.command()

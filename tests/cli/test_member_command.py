@@ -92,7 +92,7 @@ def test_a_file_into_which_the_members_do_not_fit_is_left_alone() -> None:
         with_members(text, together)
 
 
-def test_the_command_waits_for_a_new_member_that_has_not_heard_of_the_change(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_waits_for_a_new_member_that_missed_the_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """Calls complete without it. But if the first machine died now, nobody that it knows could tell it."""
 
     lacking = {"a:1": "does not reply", "c:3": "does not reply"}
@@ -285,7 +285,7 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
-def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machines):
+def test_client_that_followed_a_membership_change_continues_after_a_restore(machines):
     first, *new = places = machines.places[:3]
     machines.start(first, "--bootstrap")
     for address in (*new, observer := machines.places[3]):
@@ -316,7 +316,7 @@ def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machine
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
-def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(machines):
+def test_machine_removed_from_a_previous_cluster_joins_the_same_epoch_number(machines):
     *staying, left, other = machines.places[:4]
     settings = (machines.folder / "first.toml").read_text().partition("[[replicas]]")[0]
 
@@ -343,7 +343,7 @@ def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(ma
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False), ("memory", True)], indirect=True)
-def test_a_machine_that_left_a_former_life_joins_although_the_members_that_it_knows_are_gone(machines):
+def test_machine_removed_from_a_previous_cluster_joins_though_its_known_members_are_gone(machines):
     left, second, third, restored, other = machines.places
     machines.begin_alone(2)
     machines.member("add", second, third)
@@ -379,7 +379,7 @@ def test_an_observer_compacts_its_data_when_its_host_asks(machines):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False), ("disk", True)], ids=["open", "sealed"], indirect=True)
-def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, caplog):
+def test_nobody_follows_one_member_into_the_cluster_from_before_a_restore(machines, caplog):
     first, old, former, left, fifth = machines.places
     file = machines.folder / "first.toml"
     settings = file.read_text().partition("[[replicas]]")[0]
@@ -439,7 +439,7 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
-def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machines):
+def test_previous_members_that_bootstrapped_empty_keep_no_clients_after_a_restart(machines):
     *former, staying = old = machines.places[:3]
     file = machines.folder / "first.toml"
     tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*address.split(":")) for address in old)
@@ -483,7 +483,7 @@ def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machine
     ("majority", "follows"),
     [({}, False), ({"is_unattended": True}, True), ({"in_service": False}, True), ({"life": b"real".hex()}, True)],
 )
-def test_later_members_are_followed_unless_a_majority_serves_another_life_on_purpose(majority, follows):
+def test_later_members_are_followed_unless_a_majority_serves_a_deliberately_recreated_cluster(majority, follows):
     config = parse(tomllib.loads(TABLES))
     later = Membership(1, config.cluster_digest(), b"real", (("c", 3), ("d", 4), ("e", 5)), (1, 2, 3), 0, 0, b"")
     replies = [{"in_service": True, "life": "aa", **majority}] * 2 + [{"life": later.life.hex(), "membership": msgspec.to_builtins(later)}]
@@ -502,7 +502,7 @@ def test_later_members_are_followed_unless_a_majority_serves_another_life_on_pur
         (b"present", "empty empty", True),
     ],
 )
-def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(monkeypatch, life, peers, follows):
+def test_empty_member_follows_no_unknown_sender_while_a_peer_may_have_another_cluster_id(monkeypatch, life, peers, follows):
     """The unknown sender is a member from before a restore, whose machine was down then."""
     config, followed, stranger = parse(tomllib.loads(TABLES)), [], 1 << 16
     later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
@@ -622,7 +622,7 @@ def test_a_member_that_was_only_written_into_the_file_is_no_success(monkeypatch,
 
 
 @pytest.mark.parametrize("is_answered", [False, True])
-def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, is_answered):
+def test_change_that_may_still_complete_is_reported_as_unknown(monkeypatch, tmp_path, is_answered):
     """The leader has begun it, or its reply was lost."""
     config = loopback_config(3, "adaptive", "stretto.batteries:Counters", multicast=False)
     ask_leader = member_command.ask_leader
@@ -672,7 +672,7 @@ def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reorder
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", True)], indirect=True)
-def test_a_replica_takes_an_edited_address_though_the_former_process_has_spoken_since_the_edit(machines):
+def test_replica_adopts_an_edited_address_despite_later_traffic_from_the_previous_process(machines):
     """With keys, the others follow a process that proves its address, and stay there when it exits."""
     *others, former, new = machines.places[:4]
     file = machines.folder / "cluster.toml"
@@ -862,7 +862,7 @@ def test_a_removal_that_was_interrupted_is_finished_by_running_it_again(monkeypa
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
-def test_a_program_that_knows_later_members_does_not_call_an_old_copy(machines):
+def test_client_that_knows_later_members_ignores_a_stale_data_directory(machines):
     first, *new = machines.places[:3]
     machines.begin_alone(2)
     machines.end(first)
@@ -888,7 +888,7 @@ def test_a_program_that_knows_later_members_does_not_call_an_old_copy(machines):
 @pytest.mark.parametrize(
     ("machines", "is_rewritten"), [(("disk", False), False), (("disk", True), True)], ids=["open", "sealed"], indirect=["machines"]
 )
-def test_all_machines_restart_before_the_new_members_have_heard_of_the_change(machines, monkeypatch, is_rewritten):
+def test_all_machines_restart_before_the_new_members_learn_of_the_change(machines, monkeypatch, is_rewritten):
     _, *new = places = machines.places[:3]
     file = machines.folder / "cluster.toml"
     machines.begin_alone(2)
@@ -914,7 +914,7 @@ def test_all_machines_restart_before_the_new_members_have_heard_of_the_change(ma
 
 
 @pytest.mark.parametrize("words", ["remove b:2 c:3", "list --write"])
-def test_the_file_keeps_the_former_members_until_a_call_has_completed_among_the_new_ones(monkeypatch, tmp_path, words):
+def test_file_keeps_previous_members_until_a_call_completes_among_the_new_ones(monkeypatch, tmp_path, words):
     """If all were killed before one had the new epoch on its disk, the new file would let them wait for each other for ever."""
     (file := tmp_path / "cluster.toml").write_text(TABLES)
     former = load_config(file)
@@ -962,7 +962,7 @@ def test_a_member_without_data_comes_back_with_a_file_that_names_no_other_member
 
 
 @pytest.mark.parametrize(("doubt", "said"), [("", "^refused$"), (IN_DOUBT, "^refused. The members may have changed, or still may")])
-def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, tmp_path, doubt, said):
+def test_refusal_is_not_final_after_a_request_without_a_reply(monkeypatch, tmp_path, doubt, said):
     config = parse(tomllib.loads(TABLES))
     replies = [ReconfigureReply(0, "they fetch" + doubt, 0), ReconfigureReply(0, "refused")]
 
@@ -975,7 +975,7 @@ def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, 
 
 
 @pytest.mark.parametrize(("life", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])
-def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, said):
+def test_observer_of_a_previous_cluster_is_not_added(monkeypatch, life, said):
     """It was paused during a restore, and replies only when the leader has been asked once."""
     config, asked = parse(tomllib.loads(TABLES)), []
 
@@ -999,7 +999,7 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
     ids=["earlier epoch", "other member", "other order", "moved", "moved and down"],
 )
 @pytest.mark.parametrize("read", [member_command._present, load_present])
-def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, hosts, answering, is_refused):
+def test_file_of_a_previous_cluster_is_refused(monkeypatch, tmp_path, read, epoch, hosts, answering, is_refused):
     """A restored cluster reuses epoch numbers. To replace c by that file would remove e."""
     first = parse(tomllib.loads(TABLES))
     named = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")

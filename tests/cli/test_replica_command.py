@@ -45,7 +45,7 @@ def test_disk_needs_a_directory(config: ClusterConfig, tmp_path: Path, capsys: p
     assert 'cluster.toml: durability: "disk" needs a directory' in refusal(on_disk, tmp_path, capsys, "--index", "0", "--bootstrap")
 
 
-def test_there_is_nothing_to_repair_at_a_first_start(config: ClusterConfig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_is_refused_with_bootstrap(config: ClusterConfig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "leave --bootstrap out" in refusal(config, tmp_path, capsys, "--index", "0", "--bootstrap", "--repair")
 
 

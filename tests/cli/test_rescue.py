@@ -93,7 +93,7 @@ def test_the_state_that_a_member_had_before_it_joined_again_is_left_out(tmp_path
     assert restored(tmp_path) == (6, present.machine.snapshot())
 
 
-def test_a_checkpoint_that_has_come_in_part_does_not_count(tmp_path):
+def test_partial_checkpoint_is_ignored(tmp_path):
     state = after_appends(2)
     assert rescue(tmp_path, [FIRST, *state.records(), StoredChunk(900, b"", 0, b"", b"more", 0, b"")]) == 0
     assert read_header(tmp_path / "rescued").position == 3
@@ -182,7 +182,7 @@ def test_a_rescue_keeps_the_best_of_several_survivors(tmp_path, choice, order):
 
 
 @pytest.mark.parametrize(("protocol", "position"), [("speculative", 4), ("nopaxos", 2), ("fastpaxos", 2)])
-def test_the_leader_is_preferred_unless_followers_answer_without_it(tmp_path, monkeypatch, protocol, position):
+def test_leader_is_preferred_unless_quorums_can_exclude_it(tmp_path, monkeypatch, protocol, position):
     sequencers = (Member("127.0.0.1", 2),) * (protocol == "nopaxos")
     monkeypatch.setitem(globals(), "CONFIG", msgspec.structs.replace(CONFIG, protocol=protocol, sequencers=sequencers))
     places = (("leader", 1), ("follower", 1), ("lost", 1))
@@ -210,7 +210,7 @@ def test_a_survivor_whose_start_was_refused_as_merely_old_still_counts(tmp_path,
     assert read_header(tmp_path / "rescued").position == 2
 
 
-def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, capsys):
+def test_survivors_with_different_cluster_ids_are_refused_without_leftover_files(tmp_path, capsys):
     store_in(tmp_path, "former", [FIRST, *entries("abc")])
     store_in(tmp_path, "present", [LATER, *entries("x")])
     assert rescue_all(tmp_path, "former", "present") == 2
@@ -218,7 +218,7 @@ def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, c
     assert {path.name for path in tmp_path.iterdir()} == {"former", "present", "cluster.toml"}
 
 
-def test_the_last_survivor_is_not_taken_for_a_forgotten_file(tmp_path, monkeypatch):
+def test_last_survivor_is_not_mistaken_for_the_output_file(tmp_path, monkeypatch):
     store_in(tmp_path, "data", [FIRST, *entries("a")])
     monkeypatch.chdir(tmp_path)
     assert run(["backup", "rescue", "data", "127.0.0.2:7", "--config", "cluster.toml"]) == 2
@@ -237,7 +237,7 @@ def rescue_running(folder, monkeypatch, changes=(), **metrics):
 
 
 @pytest.mark.parametrize(("position", "epoch"), [(19, None), (20, 1)])
-def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoch(tmp_path, monkeypatch, capsys, position, epoch):
+def test_new_member_outranks_previous_ones_only_with_the_log_that_began_its_epoch(tmp_path, monkeypatch, capsys, position, epoch):
     monkeypatch.setattr("stretto.cli.rescuing.copy_state", AsyncMock())
     members = msgspec.to_builtins(msgspec.structs.replace(MEMBERS, position=20))
     rescue_running(tmp_path, monkeypatch, last_position=position, epoch=1, membership=members)

@@ -129,7 +129,7 @@ def test_status(cluster: LocalCluster, call: Callable[..., tuple[int, str, str]]
 
 
 @pytest.mark.parametrize("arguments", [["status"], ["member", "list"]])
-def test_a_key_file_that_is_missing_is_no_silence_of_the_members(
+def test_missing_key_file_is_not_reported_as_silent_members(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], arguments: list[str]
 ) -> None:
     file = tmp_path / "cluster.toml"
@@ -152,7 +152,7 @@ def test_status_of_a_cluster_with_a_dead_replica(cluster: LocalCluster, call: Ca
         cluster.start()
 
 
-def test_watching_goes_on_until_it_is_ended(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
+def test_watch_runs_until_interrupted(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
     watching: Any = start_stretto("status", "--config", str(cluster.file), "--json", "--watch")
     seen = [json.loads(watching.stdout.readline()) for _ in range(2)]
     assert seen[0]["replicas"][0]["metrics"]["uptime_s"] < seen[1]["replicas"][0]["metrics"]["uptime_s"]
@@ -170,7 +170,7 @@ def test_a_move_waits_for_a_view_change_but_not_for_a_lost_state(monkeypatch: py
         leader._successor(None, index, 60)
 
 
-def test_another_replica_leads_at_an_operators_wish(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_leader_move_transfers_leadership(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     config = ["--config", str(cluster.file)]
 
     def moved(*arguments: str) -> str:

@@ -20,7 +20,7 @@ def test_the_command_wants_each_group_once_with_its_file(arguments, tmp_path):
 
 
 @pytest.mark.thorough
-def test_the_command_mends_a_store_whose_first_group_began_with_its_backup(tmp_path):
+def test_repair_after_the_first_group_was_restored(tmp_path):
     def run(*arguments):
         status, output, errors = outcome(arguments, tmp_path)
         assert status == 0, errors

@@ -27,7 +27,7 @@ def server(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.parametrize("keys", [3, 230], ids=["log", "checkpoint"])
-def test_a_backup_begins_another_cluster(server: LocalCluster, tmp_path: Path, keys: int) -> None:
+def test_backup_restores_into_another_cluster(server: LocalCluster, tmp_path: Path, keys: int) -> None:
     values = {b"%d" % number: b"%04d" % number * 500 for number in range(keys)}
     with stretto.connect(server.file) as cluster:
         for key, value in values.items():
@@ -39,7 +39,7 @@ def test_a_backup_begins_another_cluster(server: LocalCluster, tmp_path: Path, k
         assert {key: cluster.service(KeyValueStore).get(key) for key in values} == values
 
 
-def test_an_upgrade_is_answered(server: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_upgrade_gets_a_reply(server: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["upgrade", "--config", str(server.file), "--timeout", "10"]) == 0
     assert capsys.readouterr().out == "version 1 is active\n"
 

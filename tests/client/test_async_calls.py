@@ -98,7 +98,7 @@ def test_calls_that_are_cancelled_before_they_are_sent_never_happen(config):
     play(config, story)
 
 
-def test_a_task_goes_on_as_itself_and_other_tasks_run(config):
+def test_calls_keep_the_current_task_and_let_other_tasks_run(config):
     name = contextvars.ContextVar("name")
 
     async def story(cluster, store):
@@ -155,7 +155,7 @@ def test_a_call_outlives_a_follower_and_a_leader(processes, victim):
 
 
 @pytest.mark.parametrize(("durability", "sends_early"), [("memory", True), ("disk", False)])
-def test_some_of_many_calls_leave_early_unless_that_costs_a_sync(processes, durability, sends_early):
+def test_large_batch_is_sent_early_unless_that_costs_a_sync(processes, durability, sends_early):
     processes(config := local_config(1, protocol="adaptive", durability=durability))
 
     async def story(cluster, store):

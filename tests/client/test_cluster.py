@@ -104,7 +104,7 @@ def test_threads_share_one_client(processes: Start) -> None:
         assert metrics["sessions"] <= 16
 
 
-def test_calls_that_are_started_end_as_others_do(processes: Start) -> None:
+def test_started_calls_return_and_raise_like_blocking_ones(processes: Start) -> None:
     config = single()
     processes(config)
     with stretto.connect(config) as client:
@@ -156,7 +156,7 @@ def test_a_started_call_happens_unless_cancel_succeeds_and_its_callback_cannot_w
     assert all("start, or another thread" in str(error) for error in seen)
 
 
-def test_an_object_that_is_deleted_when_the_program_ends_cannot_wait() -> None:
+def test_finalizer_cannot_call_during_interpreter_shutdown() -> None:
     """The call could never complete: the network thread stops before such objects are finalized."""
     program = """
 import stretto
@@ -219,7 +219,7 @@ def test_many_calls_at_once_in_asyncio_share_datagrams(processes: Start, tmp_pat
     asyncio.run(main())
 
 
-def test_without_replicas_calls_end() -> None:
+def test_calls_time_out_without_replicas() -> None:
     config = down()
     with stretto.connect(config) as client, pytest.raises(ClusterUnavailable, match="no replica answered"):
         client.execute(b"")
@@ -326,7 +326,7 @@ def test_a_bug_in_the_client_ends_its_calls(monkeypatch: pytest.MonkeyPatch) -> 
     client.close()
 
 
-def test_a_call_ends_by_the_clock_however_late_the_ticks() -> None:
+def test_call_times_out_by_the_clock_despite_delayed_timers() -> None:
     """A busy process fires its timers late. Counted in ticks, five seconds were up to eleven."""
     port = RecordingPort(1 << 20, replicas=3)
     client = AdaptiveClient(port, ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3))))
@@ -343,7 +343,7 @@ def test_a_call_ends_by_the_clock_however_late_the_ticks() -> None:
     assert all(isinstance(outcome, ClusterUnavailable) for outcome in ended.values())
 
 
-def test_a_client_and_a_call_have_time_outs_of_their_own() -> None:
+def test_client_and_call_can_override_the_timeout() -> None:
     config = ClusterConfig((Member("127.0.0.1", 9),), protocol="unreplicated")
     began = time.monotonic()
     with stretto.connect(config) as cluster:

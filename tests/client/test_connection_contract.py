@@ -119,7 +119,7 @@ def test_futures_carry_results_and_errors(cluster, name):
     assert future.result() == 1
 
 
-def test_call_for_another_life_does_not_happen(cluster, name):
+def test_call_pinned_to_another_cluster_tag_does_not_happen(cluster, name):
     cluster.call(Accounts.add, name)
     with pytest.raises(stretto.ClusterReset):
         cluster.in_life(cluster.life ^ 1).call(Accounts.add, name)

@@ -122,7 +122,7 @@ def test_many_started_calls_wake_the_network_thread_once(client, monkeypatch):
     assert len(wakeups) == 1
 
 
-def test_a_call_for_another_life_is_not_sent(client):
+def test_call_pinned_to_another_cluster_tag_is_not_sent(client):
     call_until_driven(client)
     assert client.in_life(client.life).call(KeyValueStore.increment, b"once") == 1
     completed, resets = client.metrics()["completed"], client.resets
@@ -132,7 +132,7 @@ def test_a_call_for_another_life_is_not_sent(client):
     assert client.call(KeyValueStore.get, b"once") == b"1"
 
 
-def test_a_new_client_calls_in_the_life_that_another_has_seen(client):
+def test_new_client_can_pin_a_cluster_tag_from_another_client(client):
     client.call(KeyValueStore.put, b"key", b"1")
     config = client._connection._client.config
     with (
@@ -454,7 +454,7 @@ def test_a_replaced_node_needs_no_key_file_or_dns_and_keeps_its_counters(process
         assert metrics["failures"] == {"RequestTooLarge": 1}
 
 
-def test_a_replaced_node_notices_that_the_cluster_was_started_anew(processes):
+def test_replaced_node_detects_a_recreated_cluster(processes):
     replicas = processes(config := local_config(1, protocol="adaptive"))
     with stretto.connect(config) as cluster:
         interrupt_within_the_node(cluster)

@@ -132,7 +132,7 @@ def test_waiters_become_first_in_the_order_of_their_arrival(leader_fails):
     assert world.replicas[world.group.leader].snapshot()[-1] == []
 
 
-def test_dead_waiters_lose_their_turns_together():
+def test_dead_waiters_expire_together():
     world = World(5)
     for client in range(5):
         world.join(client, client)

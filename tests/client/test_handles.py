@@ -226,7 +226,7 @@ def test_an_async_handle_serves_the_loops_of_threads_and_children(config):
         asyncio.run(cluster.execute(b""))
 
 
-def test_the_next_loop_notices_that_the_cluster_was_started_anew(processes):
+def test_next_loop_detects_a_recreated_cluster(processes):
     replicas = processes(config := local_config(1, protocol="adaptive"))
     store = stretto.connect_async(config).service(KeyValueStore)
     assert asyncio.run(store.increment(b"n")) == 1

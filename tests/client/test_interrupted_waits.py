@@ -76,7 +76,7 @@ def test_a_started_call_is_either_cancelled_or_sent():
         assert completed.result() == seen == [cancelled]
 
 
-def test_an_interrupted_call_for_one_life_raises_nothing_else(processes):
+def test_interrupted_pinned_call_raises_nothing_else(processes):
     """`hold` and `take` end with such a call."""
     config = local_config(1)
     processes(config)
@@ -104,7 +104,7 @@ def test_an_interrupted_store_goes_on_finishing_transactions():
         assert step in finished
 
 
-def test_a_store_that_is_forgotten_leaves_no_thread():
+def test_dropped_store_leaves_no_thread():
     before = set(threading.enumerate())
     Store({"only": Mock()})
     gc.collect()

@@ -93,7 +93,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine
 
 
 @pytest.mark.thorough
-def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: Machines) -> None:
+def test_observer_serves_reads_through_cluster_changes_and_failures(machines: Machines) -> None:
     with stretto.connect(machines.file) as cluster:
 
         def count_to(number: int) -> None:
@@ -129,7 +129,7 @@ def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: M
 
 
 @pytest.mark.thorough
-def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
+def test_stale_read_matches_the_clients_cluster_tag(machines):
     with stretto.connect(machines.file) as cluster:
         cluster.call(Counters.add_to_counter, "calls", 1)
         assert cluster.stale(max_age_s=0).call(Counters.read_counter, "calls").value == 1
@@ -169,7 +169,7 @@ class TwoClusters:
 
 
 @pytest.mark.parametrize("is_closed", [False, True])
-def test_an_observer_of_a_former_life_does_not_count(is_closed):
+def test_observer_of_a_previous_cluster_is_ignored(is_closed):
     async def run():
         both = TwoClusters(TwoClusters.PREVIOUS, TwoClusters.PRESENT)
         read = asyncio.create_task(both.observers.read(b"", 60))
@@ -187,7 +187,7 @@ def test_an_observer_of_a_former_life_does_not_count(is_closed):
 
 
 @pytest.mark.thorough
-def test_late_reads_for_asyncio(machines: Machines) -> None:
+def test_stale_reads_in_asyncio(machines: Machines) -> None:
     async def run() -> None:
         async with stretto.connect_async(machines.file) as cluster:
             for number in range(1, 10):
@@ -231,7 +231,7 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
     asyncio.run(run())
 
 
-def test_who_closes_the_cluster_while_an_observer_is_looked_up_leaves_no_socket_open() -> None:
+def test_close_during_observer_lookup_leaks_no_socket() -> None:
     async def run() -> None:
         observers, (ours, theirs) = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), socket.socketpair()
 
@@ -258,7 +258,7 @@ def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
             cluster.stale(max_age_s=-1)
 
 
-def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stale_reads_respect_the_client_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """The configuration would let them wait for an hour."""
     looked = []
 
@@ -274,7 +274,7 @@ def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.Monk
         cluster.stale().call(KeyValueStore.get, b"key")
 
 
-def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
+def test_stale_read_completes_in_a_thread_that_outlives_the_main_one() -> None:
     """Executors take no work any more then."""
     program = """if True:
         import threading, stretto

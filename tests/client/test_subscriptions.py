@@ -54,7 +54,7 @@ def test_events_arrive_once_and_in_order(processes: Start, protocol: str) -> Non
 
 
 @pytest.mark.thorough
-def test_nothing_is_missed_or_told_twice_while_the_leader_dies(processes: Start) -> None:
+def test_leader_failure_neither_loses_nor_repeats_events(processes: Start) -> None:
     config = config_of()
     cluster_processes = processes(config)
     with stretto.connect(config) as cluster, cluster.subscribe("orders") as orders:
@@ -85,7 +85,7 @@ def test_an_event_comes_soon_after_its_operation(processes: Start) -> None:
         print(f"median {sorted(took)[25] * 1e3:.2f} ms after the answer")
 
 
-def test_events_that_are_not_kept_any_more(processes: Start) -> None:
+def test_discarded_events_raise_events_missed(processes: Start) -> None:
     config = config_of("unreplicated", 1)
 
     def keep_little() -> None:
@@ -110,7 +110,7 @@ def test_a_topic_is_text(processes: Start) -> None:
             cluster.call("order", "tea")  # type: ignore[arg-type]
 
 
-def test_what_is_no_event_and_no_position_is_refused(processes: Start) -> None:
+def test_invalid_after_argument_is_refused(processes: Start) -> None:
     """Once, a position of more than 64 bits ended the client, for all of its callers."""
     config = config_of(replicas=1)
     processes(config)
@@ -134,7 +134,7 @@ def test_subscriptions_end_with_their_cluster(processes: Start) -> None:
         cluster.subscribe()
 
 
-def test_in_asyncio(processes: Start) -> None:
+def test_subscription_in_asyncio(processes: Start) -> None:
     config = config_of("unreplicated", 1)
     processes(config)
 
@@ -188,7 +188,7 @@ def test_in_asyncio_no_call_overtakes_a_subscription_that_was_made_before_it(pro
     assert asyncio.run(main()) == "first"
 
 
-def test_a_call_that_waits_for_a_subscription_does_not_reach_a_new_life(monkeypatch):
+def test_call_waiting_for_a_subscription_does_not_reach_a_recreated_cluster(monkeypatch):
     """It may finish a job of the previous cluster, whose number belongs to another job now."""
 
     async def main():

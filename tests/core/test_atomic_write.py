@@ -10,7 +10,7 @@ import pytest
 from stretto.core.atomic_write import Replacement, replace_file
 
 
-def test_the_contents_are_on_disk_before_the_name_and_the_name_before_the_end(tmp_path, monkeypatch):
+def test_contents_are_synced_before_the_rename_and_the_directory_after_it(tmp_path, monkeypatch):
     file, steps = tmp_path / "cluster.toml", []
     fsync, rename = os.fsync, type(file).rename
 
@@ -25,7 +25,7 @@ def test_the_contents_are_on_disk_before_the_name_and_the_name_before_the_end(tm
     assert file.read_bytes() == b"members"
 
 
-def test_who_does_not_finish_changes_nothing(tmp_path):
+def test_unfinished_replacement_changes_nothing(tmp_path):
     file = tmp_path / "cluster.toml"
     file.write_text("former")
     with pytest.raises(TypeError), Replacement(file) as new:
@@ -51,7 +51,7 @@ def test_of_two_new_files_with_one_name_the_first_stays(tmp_path, monkeypatch, h
     assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], b"fast")
 
 
-def test_two_at_once_are_both_whole(tmp_path):
+def test_concurrent_replacements_do_not_mix(tmp_path):
     file = tmp_path / "store.backup"
     with Replacement(file) as one, Replacement(file) as other:
         one.stream.write(b"one")

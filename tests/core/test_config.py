@@ -74,7 +74,7 @@ def test_a_file_is_read_as_it_is(tmp_path: Path) -> None:
         ClusterConfig(MEMBERS, multicast=Multicast("239.1.2.3", 9, ttl=3, loopback=False), timeouts=Timeouts(retransmit_ms=0.25)),
     ],
 )
-def test_what_is_written_is_read_back(tmp_path: Path, config: ClusterConfig) -> None:
+def test_configuration_round_trips_through_toml(tmp_path: Path, config: ClusterConfig) -> None:
     assert read(tmp_path, config.to_toml()) == config
 
 
@@ -154,7 +154,7 @@ def test_a_file_with_settings_that_contradict_each_other_is_refused(tmp_path):
 
 @pytest.mark.parametrize("relation", RELATIONS, ids=str)
 @pytest.mark.parametrize("factor", [0.01, 0.3, 3, 100])
-def test_defaults_give_way_to_the_one_setting_of_a_file(relation, factor):
+def test_defaults_adjust_to_a_single_explicit_setting(relation, factor):
     members = msgspec.to_builtins(MEMBERS)
     for key in (relation.key, relation.other):
         value = getattr(usual(relation), key) * factor
@@ -170,12 +170,12 @@ def test_defaults_give_way_to_the_one_setting_of_a_file(relation, factor):
                 assert getattr(settings, other.key) >= other.minimum(settings)
 
 
-def test_a_short_patience_of_callers_makes_no_replica_suspect_its_leader_sooner():
+def test_short_request_timeout_does_not_shorten_the_leader_timeout():
     config = ClusterConfig(MEMBERS, timeouts=Timeouts(request_timeout_ms=10)).validate()
     assert config.timeouts == Timeouts(request_timeout_ms=10, client_retransmit_ms=5)
 
 
-def test_settings_have_their_former_names_too():
+def test_previous_setting_names_are_accepted():
     members = msgspec.to_builtins(MEMBERS)
     for table, names in SETTINGS.items():
         for old, new in names.items():
@@ -185,7 +185,7 @@ def test_settings_have_their_former_names_too():
                 parse({"replicas": members, table: {old: 7, new: 7}})
 
 
-def test_a_stream_has_room_for_what_surrounds_the_largest_contents() -> None:
+def test_stream_limit_includes_message_overhead() -> None:
     """The messages with the most besides their contents, in a cluster of 99 replicas."""
     largest = (1 << 63) - 1
     framing = Framing(bytes(8), largest, (CheckpointChunk, Prepare), 512)
@@ -202,7 +202,7 @@ def test_a_stream_has_room_for_what_surrounds_the_largest_contents() -> None:
     ("content", "reason"),
     [(b"protocol = ", "is not TOML"), (b"\xff", "is not UTF-8"), (b"", "missing required field")],
 )
-def test_a_file_that_is_none(tmp_path: Path, content: bytes, reason: str) -> None:
+def test_unparsable_file_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
     with pytest.raises(ConfigurationError, match=reason):
         read(tmp_path, content)
 
@@ -212,7 +212,7 @@ def test_the_example_of_the_module_is_a_configuration(tmp_path):
     assert read(tmp_path, dedent(example)).name == "orders"
 
 
-def test_a_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"nowhere.toml: cannot be read: No such file"):
         load_config(tmp_path / "nowhere.toml")
 
@@ -234,7 +234,7 @@ def test_only_settings_that_must_be_equal_are_compared() -> None:
     assert len(config.digest()) == 8
 
 
-def test_data_can_be_used_as_long_as_it_means_the_same() -> None:
+def test_data_digest_covers_only_settings_that_affect_stored_data() -> None:
     config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
     same = {
         "timeouts": Timeouts(retransmit_ms=7),

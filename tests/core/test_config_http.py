@@ -24,7 +24,7 @@ TOGETHER = [{"host": "127.0.0.1", "port": 7000 + index} for index in range(3)]
         (APART, {"listen": "0.0.0.0:7200", "token": "secret", "certificate": "/c.pem", "key": "/k.pem"}),
     ],
 )
-def test_what_is_right(replicas: Any, http: dict[str, Any], tmp_path: Path) -> None:
+def test_valid_http_settings(replicas: Any, http: dict[str, Any], tmp_path: Path) -> None:
     config = parse({"replicas": replicas, "http": http})
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     assert load_config(tmp_path / "cluster.toml") == config
@@ -44,7 +44,7 @@ def test_what_is_right(replicas: Any, http: dict[str, Any], tmp_path: Path) -> N
         (APART, {"listen": "127.0.0.1:7200", "tokn": "a"}, "http.tokn: there is no such key; there are token"),
     ],
 )
-def test_what_is_refused(replicas: Any, http: dict[str, Any], reason: str) -> None:
+def test_invalid_http_settings_are_refused(replicas: Any, http: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigurationError) as refused:
         parse({"replicas": replicas, "http": http})
     assert reason in str(refused.value)

@@ -67,7 +67,7 @@ VALID = framing(512).pack([Request(1, 2, "three", b"four"), Entries(5, [Request(
 
 
 @given(st.lists(messages, max_size=30), st.integers(1, 5))
-def test_what_is_packed_comes_back_in_order_and_within_the_limits(sent: list[Message], max_messages: int) -> None:
+def test_packed_messages_round_trip_in_order_and_within_the_limits(sent: list[Message], max_messages: int) -> None:
     datagrams, oversize = framing().pack(sent, max_messages)
     received: list[Message] = []
     for datagram in datagrams:
@@ -139,7 +139,7 @@ def test_a_frame_that_was_cut_is_refused(length: int) -> None:
     assert refusal(VALID[:length])
 
 
-def test_nesting_without_end_is_refused() -> None:
+def test_unbounded_nesting_is_refused() -> None:
     assert refusal(VALID[:20] + b"\x91" * 60_000) in ("cannot be decoded", "not a message of this protocol")
 
 

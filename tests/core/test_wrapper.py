@@ -8,7 +8,7 @@ from stretto.core.state_machine import NullMachine, VersionedMachine, Wrapper
 from stretto.services.service import ServiceMachine
 
 
-def test_all_that_the_protocols_name_is_found_without_getattr():
+def test_protocol_attributes_are_found_without_getattr():
     machine = ServiceMachine(KeyValueStore)
     protocols = [each for each in vars(state_machine).values() if state_machine.StateMachine in getattr(each, "__bases__", ())]
     names = {name for each in protocols for name in (*vars(each), *vars(each).get("__annotations__", ())) if not name.startswith("_")}
@@ -17,5 +17,5 @@ def test_all_that_the_protocols_name_is_found_without_getattr():
     assert [name for name in names if getattr_static(Wrapper(machine), name, None) is None] == []
 
 
-def test_it_offers_no_more_than_the_machine():
+def test_wrapper_adds_no_capabilities():
     assert not isinstance(Wrapper(NullMachine()), VersionedMachine)

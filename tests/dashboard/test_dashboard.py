@@ -63,7 +63,7 @@ def test_a_browser_shows_the_cluster(cluster: LocalCluster, start_stretto: Calla
 
 
 @pytest.mark.thorough
-def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
+def test_watcher_follows_membership_changes(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
     file = str(cluster.file)
     dashboard: Any = start_stretto("dashboard", "--config", file, "--listen", "127.0.0.1:0")
     watching: list[Any] = [
@@ -92,6 +92,6 @@ def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: C
         assert any([member["address"] for member in state["replicas"]] == present for state in states)
 
 
-def test_it_refuses_to_be_seen_by_others(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_non_loopback_address_needs_insecure(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["dashboard", "--config", str(cluster.file), "--listen", "0.0.0.0:7300"]) == 2
     assert "refusing to listen on 0.0.0.0, which other machines can reach" in capsys.readouterr().err

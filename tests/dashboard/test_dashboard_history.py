@@ -87,7 +87,7 @@ def test_a_change_of_members() -> None:
 
 
 @pytest.mark.thorough
-def test_it_is_bounded() -> None:
+def test_history_is_bounded() -> None:
     history = History(CONFIG)
     for time_s in range(MAX_ROWS + 100):
         history.add(float(time_s), CONFIG, replies({}, {}, {}, view=time_s), 0, (None, None))
@@ -95,7 +95,7 @@ def test_it_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(("after", "expected"), [(0, [1, 2, 3]), (2, [3]), (2.5, [3]), (3, []), (99, [])])
-def test_the_page_gets_what_it_does_not_have(after: float, expected: list[int]) -> None:
+def test_page_fetches_only_new_rows(after: float, expected: list[int]) -> None:
     history = History(CONFIG)
     for time_s in range(4):
         history.add(float(time_s), CONFIG, replies({}, {}, {}), 0, (None, None))

@@ -9,7 +9,7 @@ from stretto.runtime.local.cluster import loopback_config
 from waiting import wait_for
 
 
-def test_a_look_that_fails_is_followed_by_others(monkeypatch):
+def test_polling_continues_after_a_failure(monkeypatch):
     looks, config = [], loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 
     def ask(config, seconds):

@@ -204,7 +204,7 @@ def test_a_good_service_passes() -> None:
         (ShowsHistory, "operation . gave . at first, and . "),
     ],
 )
-def test_what_cannot_be_replicated_is_found(service: type[Service], text: str) -> None:
+def test_unreplicable_services_are_detected(service: type[Service], text: str) -> None:
     with pytest.raises(AssertionError, match=text) as caught:
         check_service(service)
     assert str(caught.value).startswith(service.__name__)

@@ -40,7 +40,7 @@ class Race(Service):
         return self.now_ns
 
 
-def test_it_answers_as_a_cluster_does() -> None:
+def test_local_service_behaves_like_a_cluster() -> None:
     lease = local(Lease, seed=3)
     number = lease.take(seconds=5)
     with pytest.raises(ApplicationError, match="taken"):

@@ -31,7 +31,7 @@ if "FAILS_AT_IMPORT" in os.environ:
     sys.exit("no settings")
 
 
-def test_a_failed_import_is_told_as_such(monkeypatch):
+def test_failed_import_is_reported(monkeypatch):
     monkeypatch.setenv("FAILS_AT_IMPORT", "1")
     with pytest.raises(RuntimeError, match="could not import and run Failing:\nno settings"):
         check_service(Failing, max_examples=5, max_operations=8)

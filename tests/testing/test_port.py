@@ -19,7 +19,7 @@ CLIENT = 1 << 20
 CONFIG = ClusterConfig((Member("127.0.0.1", 7000),), protocol="unreplicated")
 
 
-def test_what_a_server_sends_and_persists_is_recorded() -> None:
+def test_server_messages_and_records_are_recorded() -> None:
     port = RecordingPort(replicas=1, durable=True)
     server = Server(port, CONFIG, 0, NullMachine(), BOOTSTRAP)
     started = list(port.records)
@@ -34,13 +34,13 @@ def test_what_a_server_sends_and_persists_is_recorded() -> None:
     assert port.records == [opening]
 
 
-def test_a_server_that_lost_its_state_waits_to_be_begun() -> None:
+def test_server_that_lost_its_state_waits_for_bootstrap() -> None:
     port = RecordingPort(replicas=1)
     server = Server(port, CONFIG, 0, NullMachine(), Start())
     assert (port.stopped, server.metrics()["in_service"]) == (None, False)
 
 
-def test_what_a_client_sends_and_its_timer_are_recorded() -> None:
+def test_client_messages_and_timer_are_recorded() -> None:
     port = RecordingPort(CLIENT, replicas=1)
     port.advance(5)
     client = LeaderClient(port, CONFIG)
