@@ -35,7 +35,7 @@ class ChainReplica:
         self.ignored: dict[str, int] = {}
         self._resend_ns = config.timeouts.ns("retransmit")
         if not start.bootstrap and not start.records:
-            port.stop("a replica that has lost what was on its disk cannot take part again")
+            port.stop("this replica has lost its data and cannot rejoin")
         for record in start.records:
             if not isinstance(record, Bootstrap):
                 self.state.replay(record)

@@ -98,7 +98,7 @@ class SmallReplica:
         self.votes: dict[Address, Vote] = {}
         self._interval_ns = config.timeouts.ns("leader_timeout")
         if not start.bootstrap and not start.records:
-            port.stop("a replica that has lost what was on its disk cannot take part again")
+            port.stop("this replica has lost its data and cannot rejoin")
         for record in start.records:
             self._replay(record)
         self.state.persist = port.persist

@@ -8,10 +8,10 @@ Run it, in this folder:
     $ python roll_out.py
     3 replicas have the first release; 16 clients call it
     a client of the second release: NotActive: this call of reserve needs version 2 of Inventory, which is not the active one
-    replica 0 has the second release; the longest time without an answer was 64 ms
-    replica 1 has the second release; the longest time without an answer was 101 ms
-    replica 2 has the second release; the longest time without an answer was 96 ms
-    version 2 is active; the longest time without an answer was 11 ms
+    replica 0 has the second release; the longest time without a reply was 64 ms
+    replica 1 has the second release; the longest time without a reply was 101 ms
+    replica 2 has the second release; the longest time without a reply was 96 ms
+    version 2 is active; the longest time without a reply was 11 ms
     a client of the second release: 40 apples are reserved
     78301 calls, 0 failed, 0 lost, 0 repeated
 """
@@ -108,10 +108,10 @@ async def roll_out(directory: Path) -> None:
                 cluster.restart(index)
                 await until(partial(serves, cluster, index), f"replica {index} does not come back")
                 await asyncio.sleep(SETTLED_SECONDS)
-                print(f"replica {index} has the second release; the longest time without an answer was {load.taken()} ms", flush=True)
+                print(f"replica {index} has the second release; the longest time without a reply was {load.taken()} ms", flush=True)
             await until(lambda: all(state["metrics"]["version"] == 2 for state in cluster.status()), "version 2 does not become active")
             await asyncio.sleep(SETTLED_SECONDS)
-            print(f"version 2 is active; the longest time without an answer was {load.taken()} ms")
+            print(f"version 2 is active; the longest time without a reply was {load.taken()} ms")
             load.ends = True
             await asyncio.gather(*running)
             print(f"a client of the second release: {await reserve(cluster)}")

@@ -59,7 +59,7 @@ def test_the_demo_needs_none_of_them(tmp_path):
     ((status, output, errors),) = without((NUMPY, MATPLOTLIB), tmp_path, "demo --seconds 3 --sessions 4").values()
     assert status == 0, errors
     assert "without the comparison of all protocols: this needs numpy: pip install 'stretto[lab]'" in errors
-    assert "Every answer was right" in output
+    assert "Every reply was correct" in output
 
 
 @pytest.mark.thorough

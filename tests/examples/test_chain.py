@@ -43,7 +43,7 @@ def test_the_middle_passes_requests_down_and_what_is_stored_up() -> None:
 def test_a_replica_without_its_records_stops() -> None:
     port = RecordingPort(1)
     ChainReplica(port, CONFIG, 1, NullMachine(), Start())
-    assert port.stopped == "a replica that has lost what was on its disk cannot take part again"
+    assert port.stopped == "this replica has lost its data and cannot rejoin"
 
 
 def test_the_tail_answers_and_lost_messages_are_sent_again() -> None:

@@ -1,4 +1,4 @@
-"""`stretto bench --against`: two source trees measured by turns. What it tells, and that nothing is left running. Never how fast."""
+"""`stretto bench --against`: its output, and that it leaves no process running. Speed is not tested."""
 
 from __future__ import annotations
 
@@ -153,14 +153,14 @@ def checkout(directory: Path) -> Path:
 
 
 def test_what_is_no_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(ConfigurationError, match="is no checkout of stretto"):
+    with pytest.raises(ConfigurationError, match="is not a checkout of stretto"):
         source_of(tmp_path)
     package = checkout(tmp_path)
     assert source_of(tmp_path) == package.parent
     assert source_of(HERE) == own_side().source
     (package / "runtime" / "_batch.so").unlink()
     monkeypatch.setattr("stretto.lab.bench.against.BATCHED", True)
-    with pytest.raises(ConfigurationError, match="has no batched sockets"):
+    with pytest.raises(ConfigurationError, match="lacks the C extension for batched sockets"):
         source_of(tmp_path)
     monkeypatch.setattr("stretto.lab.bench.against.BATCHED", False)
     assert source_of(HERE) == own_side().source
@@ -169,12 +169,12 @@ def test_what_is_no_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--turns"], "--turns: only applies to a comparison; say what is compared with --against, --keys or --against-order"),
+        (["--turns"], "--turns: only applies to a comparison; add --against, --keys or --against-order"),
         (["--pairs", "3"], "--pairs: only applies"),
         (["--parts"], "--parts: only applies"),
-        (["--against", str(HERE), "--parts"], "--parts: tells the parts of a turn; add --turns"),
+        (["--against", str(HERE), "--parts"], "--parts: only applies to nodes in one process; add --turns"),
         (["--against", str(HERE), "--pairs", "0"], "--pairs"),
-        (["--against", "/no/such/place"], "--against: /no/such/place is no checkout of stretto"),
+        (["--against", "/no/such/path"], "--against: /no/such/path is not a checkout of stretto"),
         (["--against", str(HERE), "--kill", "leader"], "--kill: does not apply to a comparison; leave out this option"),
         (["--against", str(HERE), "--repeat", "3"], "--repeat: does not apply"),
         (["--against", str(HERE), "--config", "a.toml"], "--config: does not apply"),

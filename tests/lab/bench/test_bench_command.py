@@ -1,4 +1,4 @@
-"""`stretto bench` on real processes: what it tells, and that nothing is left running. Never how fast."""
+"""`stretto bench` on real processes: its output, and that it leaves no process running. Speed is not tested."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_disk_is_synced_once_a_burst(capsys: pytest.CaptureFixture[str]) -> None
 def test_client_processes_and_one_request_per_datagram(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench(capsys, "--client-processes", "2", "--sessions", "41", "--one-request-per-datagram")
     check(figures)
-    # One datagram for each request, and some for the replicas' answers; with requests that share, it would be a small part of one.
+    # One datagram for each request, and some for the replicas' replies; with requests that share, it would be a small part of one.
     assert figures["datagrams_per_op"] > 1
 
 
@@ -213,15 +213,15 @@ def test_a_replica_whose_state_differs_is_found_out(capsys: pytest.CaptureFixtur
 def test_without_a_difference_nothing_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.bench.divergence._MARK", "STRETTO_NOBODY_LOOKS_FOR_THIS")
     monkeypatch.setattr("stretto.lab.bench.divergence._SECONDS", 1.0)
-    with pytest.raises(StrettoError, match="replica 2 differs, and has not stopped in 1 s"):
+    with pytest.raises(StrettoError, match="replica 2 has diverged, but did not stop within 1 s"):
         found_after_ms(Plan(sessions=4), loopback_config(3, "adaptive", NULL_SERVICE), lambda what, done: None)
 
 
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--differ", "--kill", "leader"], "--kill: does not apply to a load under which a replica's state differs"),
-        (["--differ", "--protocol", "unreplicated"], "--differ: 1 of the 3 or more replicas that it takes to tell which one differs"),
+        (["--differ", "--kill", "leader"], "--kill: does not apply to a measurement of divergence"),
+        (["--differ", "--protocol", "unreplicated"], "--differ: needs at least 3 replicas to identify the divergent one; got 1"),
         (["--protocol", "paxos"], "'paxos' is not a protocol"),
         (["--protocol", "unreplicated", "--replicas", "3"], "at most 1"),
         (["--replicas", "4"], "4"),
@@ -232,10 +232,10 @@ def test_without_a_difference_nothing_is_found_out(monkeypatch: pytest.MonkeyPat
         (["--warm-up", "-1"], "--warm-up"),
         (["--protocol", "unreplicated", "--kill", "leader"], "--kill"),
         (["--rate", "0"], "--rate: 0 operations a second is not a valid rate; more than 0, at most 1,000,000"),
-        (["--signal", "term"], "--signal: says how a process is killed"),
+        (["--signal", "term"], "--signal: needs --kill"),
         (["--kill", "each", "--signal", "stop"], "--signal: a stopped process keeps its port"),
         (["--kill", "sequencer"], "has no sequencer"),
-        (["--restart"], "--restart: restarts the replica that was killed; name it with --kill"),
+        (["--restart"], "--restart: needs --kill to name the replica to restart"),
         (["--config", "no.toml"], "no.toml"),
         (["--operation", "sql"], "'sql'"),
         (["--items", "0"], "--items"),

@@ -1,4 +1,4 @@
-"""`stretto bench --degrade`: one cluster in fair and in bad weather."""
+"""`stretto bench --degrade`: one cluster with and without degradations."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ def test_the_same_cluster_is_measured_in_each_weather(capsys: pytest.CaptureFixt
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("--degrade", "rain"), "'rain' is no weather that bench measures; there are overload, cpu_quota, "),
+        (("--degrade", "rain"), "cannot measure the degradation 'rain': choose from overload, cpu_quota, "),
         (
             ("--degrade", "slow_disks"),
-            "slow_disks cannot be made here: the replicas have no disk; --durability disk gives",
+            "slow_disks is not available on this machine: the replicas have no disk; --durability disk gives",
         ),
-        (("--degrade", "slow_links"), "slow_links cannot be made here: network namespaces need root"),
-        (("--degrade", "overload", "--kill", "leader"), "--kill: does not apply to a comparison of kinds of weather"),
+        (("--degrade", "slow_links"), "slow_links is not available on this machine: network namespaces need root"),
+        (("--degrade", "overload", "--kill", "leader"), "--kill: does not apply to a comparison of degradations"),
     ],
 )
 def test_weather_that_cannot_be_measured_is_refused_in_one_line(

@@ -24,5 +24,5 @@ def test_local_workers_and_dask_agree() -> None:
 
 def test_a_scheduler_that_is_not_there_is_said_so() -> None:
     pytest.importorskip("distributed")
-    with pytest.raises(StrettoError, match="no Dask scheduler answers"):
+    with pytest.raises(StrettoError, match="cannot reach a Dask scheduler"):
         list(sweep(SETTINGS, 1, "not-an-address"))

@@ -159,7 +159,7 @@ def test_a_missing_peer_is_named(monkeypatch, tmp_path, capsys):
         (["--workers", "1", "--systems", "zookeeper"], "unknown system 'zookeeper'"),
         (["--workers", "1", "--seconds", "0"], "seconds"),
         (["--workers", "1", "--warm-up", "nan"], "warm"),
-        (["--systems", "redis"], "say --workers"),
+        (["--systems", "redis"], "add --workers"),
     ],
 )
 def test_wrong_use(arguments, message, capsys):

@@ -150,7 +150,7 @@ def test_wrong_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for arguments, complaint in [
         ([file], "compares at least two files"),
         ([file, str(tmp_path / "none.json")], "none.json: cannot be read: No such file or directory"),
-        ([file, file, "--plot", "x.txt"], "--plot: x.txt ends in none of .png, .svg, .pdf"),
+        ([file, file, "--plot", "x.txt"], "--plot: x.txt has an unsupported suffix: use one of .png, .svg, .pdf"),
         ([file, file, "--plot", "none/x.png"], "--plot: there is no directory"),
     ]:
         assert run(["compare", *arguments]) == 2

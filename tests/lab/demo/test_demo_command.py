@@ -123,7 +123,7 @@ def test_a_protocol_that_cannot_be_measured_is_named_and_the_others_are(
         assert text in output
 
 
-@pytest.mark.parametrize(("arguments", "complaint"), [(["x.txt"], "ends in none"), (["x.png", "--no-comparison"], "--no-comparison")])
+@pytest.mark.parametrize(("arguments", "complaint"), [(["x.txt"], "unsupported suffix"), (["x.png", "--no-comparison"], "--no-comparison")])
 def test_a_picture_that_cannot_be_drawn_is_refused_at_once(
     arguments: list[str], complaint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

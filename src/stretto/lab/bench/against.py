@@ -64,9 +64,9 @@ def source_of(tree: Path) -> Path:
     """
     source = tree / "src"
     if not (source / "stretto" / "__main__.py").is_file():
-        raise ConfigurationError(f"{tree} is no checkout of stretto: it has no src/stretto/__main__.py", key="--against")
+        raise ConfigurationError(f"{tree} is not a checkout of stretto: it has no src/stretto/__main__.py", key="--against")
     if BATCHED and not any(file for pattern in _MMSG_EXTENSIONS for file in source.glob(pattern)):
-        reason = f"{tree} has no batched sockets, and this code has; build its C extensions with `make setup` there"
+        reason = f"{tree} lacks the C extension for batched sockets, which this checkout has; run `make setup` there"
         raise ConfigurationError(reason, key="--against")
     return source.resolve()
 
@@ -184,7 +184,7 @@ def in_one_process(side: Side, plan: Plan, protocol: str, replicas: int | None, 
             except BrokenPipeError:
                 line = ""
             if not line:
-                raise StrettoError(f"turns on the code in {side.source} failed: {_last_line(process.communicate()[1])}")
+                raise StrettoError(f"stretto bench --turns on the code in {side.source} failed: {_last_line(process.communicate()[1])}")
             figures: dict[str, float] = msgspec.json.decode(line)
             return figures
 
@@ -212,7 +212,7 @@ def _process(command: list[str], side: Side) -> Iterator[subprocess.Popen[str]]:
 
 
 def _last_line(errors: str) -> str:
-    return (errors.strip().splitlines() or ["without a word"])[-1]
+    return (errors.strip().splitlines() or ["no error output"])[-1]
 
 
 def both_in_clusters(sides: tuple[Side, Side], arguments: Sequence[str], pairs: int, progress: Progress) -> dict[str, Any]:

@@ -209,7 +209,7 @@ class Clients:
         """Raise LoadFailure if a client process has died or sent a message. During a measurement, a message can only report a failure."""
         for pipe in self.pipes:
             if pipe.poll():
-                self._receive(pipe, 0, "ended")
+                self._receive(pipe, 0, "exited")
         if wait([process.sentinel for process in self.processes], 0):
             raise LoadFailure("a client process has died")
 

@@ -148,9 +148,9 @@ def _read(file: Path, name: str) -> Result:
     except msgspec.ValidationError as error:
         what, _, where = str(error).partition(" - at `$")
         key = where.strip(".`") or None
-        raise ConfigurationError(f"{what}; wanted is what stretto bench --json prints", key=key, file=file) from None
+        raise ConfigurationError(f"{what}; expected the output of stretto bench --json", key=key, file=file) from None
     except msgspec.DecodeError as error:
-        raise ConfigurationError(f"is not JSON: {error}; wanted is what stretto bench --json prints", file=file) from None
+        raise ConfigurationError(f"is not JSON: {error}; expected the output of stretto bench --json", file=file) from None
     _check(file, kept)
     return Result(name, list(kept.runs or [kept]), kept.latency_histogram.histogram() if kept.latency_histogram else None)
 

@@ -44,7 +44,7 @@ def check_names(names: Sequence[str]) -> None:
     """Raise ConfigurationError if one of these is no weather that can be measured."""
     for name in names:
         if name not in NAMES:
-            raise ConfigurationError(f"{name!r} is no weather that bench measures; there are {', '.join(NAMES)}", key="--degrade")
+            raise ConfigurationError(f"cannot measure the degradation {name!r}: choose from {', '.join(NAMES)}", key="--degrade")
 
 
 def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress: Progress) -> list[Figures]:
@@ -69,7 +69,7 @@ def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress
         definition.observer is not None,
     ) as place:
         for name, reason in place.skipped.items():
-            raise ConfigurationError(f"{name} cannot be made here: {reason}", key="--degrade")
+            raise ConfigurationError(f"{name} is not available on this machine: {reason}", key="--degrade")
         found: list[Figures] = []
         for name in (FAIR, *names):
             load = replace(plan, sessions=SESSIONS) if name == OVERLOAD else plan

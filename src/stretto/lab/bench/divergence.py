@@ -54,7 +54,7 @@ class _DifferingPlan(Plan):
 def check_size(config: ClusterConfig) -> None:
     """Raise ConfigurationError if the cluster has too few replicas to tell which of them differs."""
     if config.n < _FEWEST:
-        raise ConfigurationError(f"{config.n} of the {_FEWEST} or more replicas that it takes to tell which one differs", key="--differ")
+        raise ConfigurationError(f"needs at least {_FEWEST} replicas to identify the divergent one; got {config.n}", key="--differ")
 
 
 def found_after_ms(plan: Plan, config: ClusterConfig, progress: Progress) -> float:
@@ -72,11 +72,11 @@ def found_after_ms(plan: Plan, config: ClusterConfig, progress: Progress) -> flo
             with client_processes(config, _DifferingPlan(**vars(plan))) as clients:
                 progress("opening sessions", None)
                 clients.wait_until_open()
-                progress("waiting until the replica that differs stops", None)
+                progress("waiting for the divergent replica to stop", None)
                 deadline = time.monotonic() + _SECONDS
                 while cluster.state(odd) == "running":
                     if time.monotonic() > deadline:
-                        raise StrettoError(f"replica {odd} differs, and has not stopped in {_SECONDS:.0f} s")
+                        raise StrettoError(f"replica {odd} has diverged, but did not stop within {_SECONDS:.0f} s")
                     time.sleep(_POLL_SECONDS)
             return _span_ms(cluster.logs[odd])
         finally:
@@ -87,5 +87,5 @@ def _span_ms(log: Path) -> float:
     lines = [msgspec.json.decode(line) for line in log.read_bytes().splitlines() if line.startswith(b"{")]
     first = {line["event"]: line["time_s"] for line in reversed(lines)}
     if not {"differs", "replica stopped"} <= first.keys():
-        raise StrettoError(f"the replica that differs stopped for another reason; the last line of its log is: {lines[-1]}")
+        raise StrettoError(f"the divergent replica stopped for another reason; the last line of its log is: {lines[-1]}")
     return float(first["replica stopped"] - first["differs"]) * 1e3

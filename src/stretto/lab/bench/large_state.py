@@ -162,7 +162,7 @@ async def _fill(config: ClusterConfig, items: int, value_bytes: int, progress: P
 
     try:
         for first, count in _shares(items):
-            progress("putting them", first / items)
+            progress("inserting items", first / items)
             await fill(first, count)
         last = await _of_all(config, "last_position")
         while await _of_all(config, "log_start", least=True) < last:

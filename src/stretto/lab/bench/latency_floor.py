@@ -155,7 +155,7 @@ def datagram_sizes(config: ClusterConfig, operation: bytes) -> tuple[int, int]:
         if address in (source, destination):
             last[source == address] = message
         nodes[destination].on_message(source, message)
-    assert results, f"{definition.name} answers no request before a timer fires"
+    assert results, f"{definition.name} sends no reply before a timer fires"
     framing = Framing(config.digest(), address, definition.message_types, config.limits.max_datagram_bytes)
     request, reply = (sum(map(len, framing.pack([last[from_client]])[0])) for from_client in (True, False))
     return request, reply

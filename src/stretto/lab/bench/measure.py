@@ -174,7 +174,7 @@ class _Watch:
         metrics, n = _all_metrics(self._config), self._config.n
         leader = leader_of(metrics)
         if leader is None:
-            raise ClusterFailure("no replica answers, so the leader is not known")
+            raise ClusterFailure("cannot find the leader: no replica replies")
         sequencer = n + (metrics[leader] or {}).get("sequencer", 0)
         address = {"leader": leader, "follower": (leader + 1) % n, "sequencer": sequencer}[target]
         kill = Kill(target, address, time.monotonic_ns())

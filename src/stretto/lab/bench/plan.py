@@ -58,7 +58,7 @@ class Plan:
     def validate(self, config: ClusterConfig) -> Plan:
         """This plan, if it fits a cluster of that configuration. Raises ConfigurationError that names the option."""
         if self.client_processes < 1:
-            raise ConfigurationError(f"{self.client_processes} processes cannot make a load; 1 or more", key="--client-processes")
+            raise ConfigurationError(f"must be at least 1, not {self.client_processes}", key="--client-processes")
         if not self.client_processes <= self.sessions <= config.limits.max_sessions:
             reason = f"{self.sessions} sessions; at least one for each client process ({self.client_processes}), "
             raise ConfigurationError(reason + f"and at most max_sessions ({config.limits.max_sessions})", key="--sessions")
@@ -67,15 +67,15 @@ class Plan:
             reason = f"{self.rate_ops_s:g} operations a second is not a valid rate; more than 0, at most {GREATEST_RATE:,.0f}"
             raise ConfigurationError(reason, key="--rate")
         if self.kill is not None and config.n == 1:
-            raise ConfigurationError("the cluster has one replica, and without it there is no service", key="--kill")
+            raise ConfigurationError("cannot kill the cluster's only replica", key="--kill")
         if self.restart and self.kill is None:
-            raise ConfigurationError("restarts the replica that was killed; name it with --kill", key="--restart")
+            raise ConfigurationError("needs --kill to name the replica to restart", key="--restart")
         if self.kill == "sequencer" and not config.sequencers:
             raise ConfigurationError(f"the protocol {config.protocol} has no sequencer; nopaxos has", key="--kill")
         if self.signal != "kill" and self.kill is None:
-            raise ConfigurationError("says how a process is killed; name that with --kill", key="--signal")
+            raise ConfigurationError("needs --kill to name the process that gets the signal", key="--signal")
         if self.signal == "stop" and (self.restart or self.kill == "each"):
-            raise ConfigurationError("a stopped process keeps its port, so it cannot be started again; say kill or term", key="--signal")
+            raise ConfigurationError("a stopped process keeps its port, so it cannot be restarted; use kill or term", key="--signal")
         if config.service != SERVICES[self.operation]:
             reason = f"{self.operation} is an operation of {SERVICES[self.operation]}; the cluster runs {config.service}"
             raise ConfigurationError(reason, key="--operation")
@@ -88,9 +88,9 @@ class Plan:
     def check_durations(self) -> None:
         """Raise ConfigurationError if `seconds` or `warm_up_s` is out of range."""
         if not 0 < self.seconds <= 3_600:
-            raise ConfigurationError(f"{self.seconds} seconds cannot be measured; more than 0, at most 3600", key="--seconds")
+            raise ConfigurationError(f"{self.seconds} seconds is out of range: use more than 0, up to 3600", key="--seconds")
         if not 0 <= self.warm_up_s <= 3_600:
-            raise ConfigurationError(f"{self.warm_up_s} seconds is not a valid time to warm up; 0 to 3600", key="--warm-up")
+            raise ConfigurationError(f"{self.warm_up_s} seconds is out of range: use 0 to 3600", key="--warm-up")
 
     def sessions_of(self, process: int) -> int:
         """The number of sessions of this client process: an even share. The first processes have one more if there is a remainder."""

@@ -22,7 +22,7 @@ _POINTS_A_DECADE = 50
 def check_plot_file(file: Path) -> None:
     """Raise ConfigurationError if the file cannot hold a plot. Meant to be called before the measurement that it will show."""
     if file.suffix.lower() not in FORMATS:
-        raise ConfigurationError(f"{file} ends in none of {', '.join(FORMATS)}", key="--plot")
+        raise ConfigurationError(f"{file} has an unsupported suffix: use one of {', '.join(FORMATS)}", key="--plot")
     if not file.absolute().parent.is_dir():
         raise ConfigurationError(f"there is no directory {file.absolute().parent}", key="--plot")
 
@@ -117,7 +117,7 @@ def plot_states(file: Path, rows: Sequence[dict[str, Any]]) -> None:
                 "longest_call_ms": "longest call",
                 "p99_call_ms": "99% of the calls",
                 "longest_call_in_recovery_ms": "longest call while a replica recovers",
-                "longest_checkpoint_pause_ms": "longest turn for a checkpoint",
+                "longest_checkpoint_pause_ms": "longest checkpoint pause",
             },
         ),
         (

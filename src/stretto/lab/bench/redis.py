@@ -184,7 +184,7 @@ def _process(command: Sequence[str], port: int) -> Iterator[int]:
         deadline = time.monotonic() + _START_SECONDS
         while not _answers_ping(port):
             if process.poll() is not None or time.monotonic() > deadline:
-                raise StrettoError(f"{' '.join(command[:4])} does not serve")
+                raise StrettoError(f"{' '.join(command[:4])} did not start")
             time.sleep(0.05)
         yield process.pid
     finally:

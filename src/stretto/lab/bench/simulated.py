@@ -121,7 +121,7 @@ def measure_simulated(
     _run_until(simulation, before.completed + spec.operations)
     after = _Reading.of(simulation)
     if after.completed == before.completed:
-        raise Stalled(f"no operation ended in {(after.now_ns - before.now_ns) / 1e9:g} s of virtual time: {spec.command()}")
+        raise Stalled(f"no operation completed in {(after.now_ns - before.now_ns) / 1e9:g} s of virtual time: {spec.command()}")
     return _figures(simulation, before, after)
 
 

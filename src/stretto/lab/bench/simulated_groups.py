@@ -47,7 +47,7 @@ def measure_groups(spec: SimulationSpec, groups: int, workload: str, exponent: f
     world.run_until(before + spec.operations)
     measured = np.array(world.latencies_ns[before:], np.int64)
     if not len(measured):
-        raise Stalled(f"no transaction ended in {spec.fault_ns / 1e9:g} s of virtual time")
+        raise Stalled(f"no transaction completed in {spec.fault_ns / 1e9:g} s of virtual time")
     return {
         "throughput_tx_s": len(measured) / ((world.now_ns - began_ns) / 1e9),
         "abort_rate": (world.coordinator.aborts - aborts) / max(1, world.coordinator.attempts - attempts),

@@ -53,7 +53,7 @@ class Variant:
         except BrokenPipeError:
             answer = ""
         if not answer:
-            raise StrettoError(f"{self.name}: the process that calls has ended")
+            raise StrettoError(f"{self.name}: the client process has exited")
         return answer
 
     def measure(self, calls: int) -> dict[str, float]:
@@ -122,7 +122,7 @@ class Calm:
         command = [sys.executable, "-P", caller.__file__, "calm"]
         self._keepers = [stack.enter_context(running([*command, str(processor)])) for processor in sorted(os.sched_getaffinity(0))]
         for keeper in self._keepers:
-            wait_until_ready("what keeps a processor free", keeper)
+            wait_until_ready("the process that reserves a CPU", keeper)
 
     @contextmanager
     def kept(self) -> Iterator[None]:
@@ -181,7 +181,7 @@ def wait_until_ready(name: str, process: subprocess.Popen[str]) -> None:
     """Raises StrettoError if the process ends before it says "ready"."""
     assert process.stdout is not None
     if process.stdout.readline() != "ready\n":
-        raise StrettoError(f"{name}: a process has ended before it was ready")
+        raise StrettoError(f"{name}: a process exited before it was ready")
 
 
 def cluster_of(stack: ExitStack, name: str, side: Side, *options: str) -> tuple[str, list[int]]:

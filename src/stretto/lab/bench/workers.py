@@ -53,7 +53,7 @@ def _on_dask(function: Callable[[Any], Any], items: list[Any], address: str, ord
     try:
         client = Client(address, timeout=10)
     except (OSError, ValueError, TimeoutError) as error:
-        raise StrettoError(f"no Dask scheduler answers at {address!r}: {error}") from None
+        raise StrettoError(f"cannot reach a Dask scheduler at {address!r}: {error}") from None
     with client:
         futures = client.map(function, items, pure=False)
         try:

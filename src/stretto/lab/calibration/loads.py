@@ -126,7 +126,7 @@ def samples_of(load: Load, seen: Measurement) -> list[Sample]:
     for role, processes in ((REPLICA, zip(seen.before, seen.after, strict=True)), (CLIENT, clients)):
         for index, (before, after) in enumerate(processes):
             if before is None or after is None:
-                raise StrettoError(f"{load}: replica {index} did not answer when it was asked for its counters")
+                raise StrettoError(f"{load}: replica {index} did not reply to a metrics request")
             counts = {cost: float(_increase(before, after, name)) for cost, name in _COUNTERS.items()}
             counts[CROWDING] = counts["burst_ns"] if crowded(load, len(seen.before)) else 0.0
             seconds, cpu_ns = _seconds(before, after), (after["cpu_s"] - before["cpu_s"]) * 1e9

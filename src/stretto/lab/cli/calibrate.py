@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 @click.option("--out", type=click.Path(path_type=Path), default=Path("costs.json"), show_default=True, help="Where costs are written.")
 @click.option("--check", "check_file", type=click.Path(path_type=Path), help="Compare simulation by this file to measurement.")
 @click.option("--protocol", "protocols", multiple=True, help="Put this protocol under load; may be given several times.  [default: all]")
-@click.option("--seconds", type=NumberRange(0, 3_600, min_open=True), help="For each load.  [default: 1, or 0.5 with --quick]")
-@click.option("--repeat", type=click.IntRange(1, 100), help="How often to measure each.  [default: 3, or 1 with --quick]")
-@click.option("--quick", is_flag=True, help="Fewer loads, less often, for less time: figures are within about 25%.")
+@click.option("--seconds", type=NumberRange(0, 3_600, min_open=True), help="Duration of each load.  [default: 1, or 0.5 with --quick]")
+@click.option("--repeat", type=click.IntRange(1, 100), help="Number of runs per load.  [default: 3, or 1 with --quick]")
+@click.option("--quick", is_flag=True, help="Use fewer loads and fewer, shorter runs; figures are within about 25%.")
 @json_option
 def command(
     out: Path,

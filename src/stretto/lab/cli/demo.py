@@ -48,10 +48,10 @@ def command(
     """Run three replicas on this machine under load. One is killed, the service continues, and the killed replica is restarted.
 
     The replicas are processes that replicate a key-value store over UDP multicast on the loopback interface. Every session counts, and
-    checks each answer. For comparison, a replica is also frozen, which the others notice only by their timeouts. Then every protocol is
+    checks each reply. For comparison, a replica is also frozen, which the others detect only by their timeouts. Then every protocol is
     measured for a second on this machine, as by stretto bench, with an operation that does nothing. Last, a simulation shows how many
-    messages each design of multicast reorders, and how fast Speculative Paxos is with it. All processes that were started are ended. Exit
-    status 1 if an answer was wrong, if the service did not continue, if the killed replica did not come back, or if a protocol could not be
+    messages each design of multicast reorders, and how fast Speculative Paxos is with it. All processes that were started are stopped. Exit
+    status 1 if a reply was wrong, if the service did not continue, if the killed replica did not come back, or if a protocol could not be
     measured.
     """
     if redis:

@@ -19,7 +19,7 @@ from stretto.core.config import Durability
 @click.option("--replicas", default=3, show_default=True, help="How many replicas.")
 @durability_option
 @click.option("--requests", default=200_000, show_default=True, type=click.IntRange(min=100), help="How many commands a load has at most.")
-@click.option("--keys", default=50_000, show_default=True, type=click.IntRange(min=100), help="With how many keys memory is measured.")
+@click.option("--keys", default=50_000, show_default=True, type=click.IntRange(min=100), help="Number of keys for measuring memory.")
 @click.option("--elements", default=5, show_default=True, type=click.IntRange(1, 10_000), help="How many elements their collections have.")
 @click.option("--large", default=300_000, show_default=True, type=click.IntRange(min=1_000), help="How many fields the large hash has.")
 @click.option("--program", metavar="COMMAND", help="Run this on each server too, with the port as its last argument, and show its output.")
@@ -62,7 +62,7 @@ def _print(report: dict[str, Any]) -> None:
             print_table([_rounded(row) for row in report[table]])
     echo(f"a SET without a gateway takes {report['direct_set_ms']:.2f} ms")
     ours, theirs = report["info"]["bytes"], report["info"]["redis_bytes"]
-    echo(f"after the heavy requests, INFO tells of {ours / 1e6:,.0f} MB; Redis of {theirs / 1e6:,.0f} MB")
+    echo(f"after the heavy requests, INFO reports {ours / 1e6:,.0f} MB; Redis reports {theirs / 1e6:,.0f} MB")
 
 
 def _words(program: str) -> list[str]:

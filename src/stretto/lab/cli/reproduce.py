@@ -27,9 +27,9 @@ _DEFAULT_OUT = Path("reproduction")
 @click.option("--quick", is_flag=True, help="Fewer points and seeds: about five minutes instead of an hour, on two cores.")
 @click.option("--out", type=click.Path(path_type=Path), default=_DEFAULT_OUT, show_default=True, help="The directory for report and data.")
 @seed_option("The first seed; it decides every simulation.", 1)
-@click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="What stretto calibrate wrote.  [default: calibrate now]")
+@click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="Output of stretto calibrate.  [default: calibrate now]")
 @click.option("--only", type=CommaSeparated(str), default="", metavar="NAME,...", help="Only these experiments.")
-@click.option("--resume/--fresh", default=True, show_default=True, help="Continue with the rows that the directory has, or start anew.")
+@click.option("--resume/--fresh", default=True, show_default=True, help="Keep the results already in the directory, or start over.")
 @workers_option
 @dask_option
 @json_option
@@ -70,7 +70,7 @@ def command(
             _run(console, plan, lambda done: runner.run(plan.jobs, file, workers, dask, done))
         except KeyboardInterrupt:
             left = sum(job.key not in file.by_key for job in plan.jobs)
-            console.print(f"ended; {left} points are left, all others are kept in {out}. The same command continues with them.")
+            console.print(f"interrupted with {left} points left; finished points are in {out}. Run the same command to resume.")
             raise click.Abort from None
         run = steps.described(_words(quick, out, seed, costs_file, only), scope, costs, costs_from, machine)
         chapters = steps.chapters_of(chosen, plan, file)

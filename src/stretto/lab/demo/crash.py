@@ -68,13 +68,13 @@ class Outcome:
         if self.back_ms is None:
             return f"Replica {self.killed} did not come back within {_BACK_WITHIN_SECONDS:g} s of its restart"
         if not self.ok:
-            return f"Service did not continue: {self.failures[-1] if self.failures else 'no call was answered'}"
+            return f"Service did not continue: {self.failures[-1] if self.failures else 'no call got a reply'}"
         article = "the" if self.role == "leader" else "a"
         killed_ms, frozen_ms = (self.phases[number].row()["longest_call_ms"] for number in (1, 3))
         calls = f"{len(self.failures)} calls failed, the last one with: {self.failures[-1]}" if self.failures else "no call failed"
         return (
             f"Replica {self.killed}, {article} {self.role}, was killed, and was back {self.back_ms} ms after its restart. "
-            f"Every answer was right, and {calls}.\n"
+            f"Every reply was correct, and {calls}.\n"
             f"The longest call took {killed_ms} ms while it was dead. By timeouts alone, with {article} {self.role} frozen: {frozen_ms} ms."
         )
 

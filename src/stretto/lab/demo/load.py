@@ -92,7 +92,7 @@ class Load:
             if 0 <= number - expected <= uncertain:
                 uncertain -= number - expected
             else:
-                self.wrong.append(f"{key.decode()} said {number} where {expected} was right")
+                self.wrong.append(f"{key.decode()} returned {number}, expected {expected}")
             expected = number + 1
             self._record(sent_ns)
 

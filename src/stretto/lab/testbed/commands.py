@@ -158,8 +158,8 @@ class ControllerClient:
                 with connection.makefile("rb") as lines:
                     line = lines.readline(LONGEST_LINE_BYTES)
         except OSError as error:
-            raise StrettoError(f"no controller answers at {self._path}: {error.strerror or error}") from None
-        answer = msgspec.json.decode(line or b'{"failure": "it has ended"}', type=dict[str, msgspec.Raw])
+            raise StrettoError(f"cannot reach the controller at {self._path}: {error.strerror or error}") from None
+        answer = msgspec.json.decode(line or b'{"failure": "it has exited"}', type=dict[str, msgspec.Raw])
         if "error" in answer:
             raise ConfigurationError(msgspec.json.decode(answer["error"], type=str))
         if "failure" in answer:

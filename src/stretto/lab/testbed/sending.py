@@ -110,7 +110,7 @@ def sender(sends: Sends, period_ns: int | None = None) -> Iterator[Sender]:
 def _receive(pipe: Connection, seconds: float | None) -> Any:
     try:
         if not pipe.poll(seconds):
-            raise TrafficFailure("the sender's process does not answer")
+            raise TrafficFailure("the sender process timed out")
         return pipe.recv()
     except (EOFError, OSError):
         raise TrafficFailure("the sender's process has died") from None

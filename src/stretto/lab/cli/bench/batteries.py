@@ -36,7 +36,7 @@ def _show(found: dict[str, Any]) -> None:
 BATTERIES = Measurement(
     title="Locks and queues",
     what="locks and queues",
-    how="with --workload which",
+    how="--workload",
     asked_by=("workload",),
     workloads=("locks", "queues"),
     shared=OF_CLUSTER,

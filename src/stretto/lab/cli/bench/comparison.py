@@ -55,13 +55,13 @@ def _check(options: Options) -> None:
     if options["against"] is not None:
         refuse(("with_keys", "other_order"), "is a comparison of its own; leave out this option or --against")
     if options["other_order"] is None:
-        refuse(("order",), "does not apply to this comparison; say with --against-order what it is compared with")
+        refuse(("order",), "does not apply to this comparison; name the other order with --against-order")
     else:
         refuse(("with_keys",), "does not apply to a comparison of orders; leave out this option or --against-order")
     if options["turns"]:
         refuse(_OF_PROCESSES, "does not apply to nodes in one process; leave out this option or --turns")
     else:
-        refuse(("parts",), "tells the parts of a turn; add --turns")
+        refuse(("parts",), "only applies to nodes in one process; add --turns")
     plan = plan_of(options)
     plan.validate(own_config(plan, options["protocol"], options["replicas"]))
     if options["against"] is not None:
@@ -81,7 +81,7 @@ def _texts(figure: dict[str, float | None]) -> dict[str, str | None]:
 COMPARISON = Measurement(
     title="Paired comparison",
     what="a comparison",
-    how="what is compared with --against, --keys or --against-order",
+    how="--against, --keys or --against-order",
     asked_by=("against", "with_keys", "other_order"),
     own=("pairs", "turns", "parts"),
     shared=(*OF_CLUSTER, *OF_CALLERS, "operation", "order"),

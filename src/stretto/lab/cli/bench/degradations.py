@@ -31,10 +31,10 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
     if figures["durability"] == "disk":
         syncs = {"sync ms": number(figures["sync_ms"], 1), "calls a sync": number(figures["calls_per_sync"], 2)}
     return {
-        "weather": figures["weather"],
+        "degradation": figures["weather"],
         "sessions": number(figures["sessions"]),
         "operations/s": number(figures["throughput_ops_s"]),
-        "of fair": number(figures["of_fair"], 2),
+        "of baseline": number(figures["of_fair"], 2),
         **syncs,
         **{f"{name} ms": number(latency[name] and latency[name] / 1e3, 1) for name in ("p50", "p99")},
         "views": figures["reconciliations"],
@@ -45,8 +45,8 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
 
 DEGRADATIONS = Measurement(
     title="Degraded conditions",
-    what="a comparison of kinds of weather",
-    how="with --degrade which",
+    what="a comparison of degradations",
+    how="--degrade",
     asked_by=("weather",),
     shared=(*OF_CLUSTER, *OF_CALLERS, "operation", "order"),
     check=_check,

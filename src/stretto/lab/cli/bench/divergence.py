@@ -29,13 +29,13 @@ def _show(found: dict[str, Any]) -> None:
     times_ms = found["runs_ms"]
     title = f"{found['protocol']}, {count(found['replicas'], 'replica')}: {count(found['sessions'], 'session')}"
     each = f" ({min(times_ms):.1f} to {max(times_ms):.1f}, {count(len(times_ms), 'run')})"
-    print_facts([("difference", f"found out {median(times_ms):.1f} ms after the operation whose result differed{each}")], title)
+    print_facts([("difference", f"detected {median(times_ms):.1f} ms after the operation whose result differed{each}")], title)
 
 
 DIVERGENCE = Measurement(
     title="Divergence detection",
-    what="a load under which a replica's state differs",
-    how="with --differ that one shall",
+    what="a measurement of divergence",
+    how="--differ",
     asked_by=("differ",),
     shared=("protocol", "replicas", "durability", "order", "repeat", "sessions", *OF_CALLERS),
     check=_check,

@@ -108,10 +108,10 @@ def _facts(found: dict[str, Any]) -> Iterator[Fact]:
     if greedy := parts.get("greedy"):
         yield "greedy", f"longest wait beside {found['greedy_calls']:,} gathered calls: {_result(greedy, 'longest_wait_s')}"
     if large := parts.get("large"):
-        yield "large", f"first answer after {found['burst_s']:g} s of 1 MB values: {_result(large, 'first_answer_s')}"
+        yield "large", f"first reply after {found['burst_s']:g} s of 1 MB values: {_result(large, 'first_answer_s')}"
     if costs := parts.get("waiters"):
         yield "job", f"with {costs['workers']} idle workers: {_operations(costs, 'operations_per_job')}"
-        yield "lock turn", f"with {costs['waiters']} waiters: {_operations(costs, 'operations_per_turn')}"
+        yield "lock", f"with {costs['waiters']} waiters: {_operations(costs, 'operations_per_turn')}"
         yield "open files", f"for {costs['watches']} watches: {costs['open_files']}"
     for name, error in found["failures"].items():
         yield name, f"failed: {error}"

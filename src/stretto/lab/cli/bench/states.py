@@ -38,7 +38,7 @@ def _show(found: list[dict[str, Any]]) -> None:
 STATES = Measurement(
     title="Large states",
     what="a measurement of large states",
-    how="with --items how large",
+    how="--items",
     asked_by=("items",),
     own=("value_bytes", "plot"),
     shared=(*OF_CLUSTER, *OF_CALLERS, "order"),

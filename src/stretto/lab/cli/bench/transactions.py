@@ -46,7 +46,7 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
 TRANSACTIONS = Measurement(
     title="Transactions",
     what="transactions",
-    how="with --workload which",
+    how="--workload",
     asked_by=("workload",),
     workloads=WORKLOADS,
     own=("groups", "zipf", "records"),

@@ -9,9 +9,9 @@ from stretto.cli.lazy import LazyGroup
 _COMMANDS = {
     "show": "A topology, and the paths of groups' messages under a design.",
     "rules": "The rules of one switch or of all.",
-    "verify": "Follow a packet from every sender: does it do what the design promises?",
-    "reorder": "How many messages receivers get in different orders, by design and load.",
-    "benchmark": "How fast the model of the network is.",
+    "verify": "Trace a packet from every sender, and check the design's guarantees.",
+    "reorder": "Measure message reordering, by design and load.",
+    "benchmark": "Measure the speed of the network model.",
 }
 
 

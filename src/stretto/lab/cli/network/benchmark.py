@@ -15,7 +15,7 @@ from stretto.lab.bench.network import benchmark
 @json_option
 @click.option("--messages", default=2_000, show_default=True, help="Messages a run; more take longer.")
 def command(messages: int, as_json: bool) -> None:
-    """How many packet-hops (packets through simulated queues, other traffic included) the model does in a second on one core."""
+    """Measure the model's speed on one core, in packet-hops a second (packets through simulated queues, other traffic included)."""
     lines: list[dict[str, Any]] = []
     for line in benchmark(messages):
         lines.append(line)

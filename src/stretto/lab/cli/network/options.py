@@ -49,7 +49,7 @@ failed_option = click.option(
 )
 """`failed`."""
 
-placement_seed_option = seed_option("Decides places, hashes and traffic.", 1)
+placement_seed_option = seed_option("Seed for host placement, hashes and traffic.", 1)
 """`seed`."""
 
 
@@ -65,7 +65,7 @@ placement_options = together(
     topology_option,
     members_options(5),
     placement_seed_option,
-    click.option("--groups", "groups_file", type=click.Path(path_type=Path), help="A TOML file of groups, instead of random places."),
+    click.option("--groups", "groups_file", type=click.Path(path_type=Path), help="A TOML file of groups, instead of random placement."),
     click.option(
         "--group-count", type=click.IntRange(1, _MAX_GROUPS), default=1, show_default=True, help="How many groups to place at random."
     ),

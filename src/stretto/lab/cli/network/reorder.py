@@ -42,7 +42,7 @@ from stretto.multicast.topologies import named
 @click.option("--messages", default=5_000, show_default=True, help="Messages of all senders together, in each run.")
 @click.option("--message-bytes", default=128, show_default=True, help="Size of a message, frame included.")
 @click.option("--seeds", type=click.IntRange(min=1), default=1, show_default=True, help="Runs a row: this many seeds, counted from --seed.")
-@click.option("--bursts", type=click.Choice(BURSTS), default="onoff", show_default=True, help="How other traffic comes.")
+@click.option("--bursts", type=click.Choice(BURSTS), default="onoff", show_default=True, help="Arrival pattern of other traffic.")
 @click.option("--burst-packets", default=16.0, show_default=True, help="Mean packets in a burst of onoff.")
 @click.option("--burst-gbps", type=float, help="Rate within a burst.  [default: that of a host's link]")
 @click.option("--jitter-us", default=0.0, show_default=True, help="Mean jitter of each host's stack, exponential.")
@@ -60,12 +60,12 @@ def command(
     plot: Path | None,
     **base: Any,
 ) -> None:
-    """How many messages receivers get in different orders, by design and load.
+    """Measure how many messages reach receivers in different orders, by design and load.
 
     Senders and receivers are placed at random over the network, receivers in racks of their own as far as there are racks.
     """
     if not loads or not designs:
-        raise ConfigurationError("--load and --design are not empty", key="reorder")
+        raise ConfigurationError("--load and --design must not be empty", key="reorder")
     setting = Setting(**base)
     network = named(setting.topology)
     runs = list(experiment.settings(setting, designs, loads, seeds))

@@ -47,7 +47,7 @@ def command(
     as_json: bool,
     rules_file: Path | None,
 ) -> int:
-    """Follow a packet from every sender of every group: one copy to each member, no loops, and what the design promises.
+    """Trace a packet from every sender of every group. Check for one copy per member, no loops, and the design's guarantees.
 
     With --senders 0, every host is a sender. Exit status 1 if anything is wrong.
     """

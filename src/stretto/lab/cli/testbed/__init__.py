@@ -7,14 +7,14 @@ import click
 from stretto.cli.lazy import LazyGroup
 
 _COMMANDS = {
-    "up": "Make a testbed, or bring back what is missing of it.",
+    "up": "Create a testbed, or repair an incomplete one.",
     "status": "Show the state of a testbed.",
     "design": "Install a multicast design on the switches.",
-    "rules": "Show the rules for multicasts that the switches obey.",
-    "verify": "Do the switches hold what was compiled, and does it do what the design promises?",
-    "kill": "Take the power from a switch, or cut a link.",
+    "rules": "Show the multicast rules installed on the switches.",
+    "verify": "Check the installed rules against the compiled ones and the design's guarantees.",
+    "kill": "Power off a switch, or cut a link.",
     "revive": "Bring a killed switch or link back.",
-    "reorder": "How many messages receivers get in different orders, on real switches.",
+    "reorder": "Measure message reordering on real switches.",
     "failover": "Kill a root or a link that multicasts pass, and bring it back.",
     "bench": "Protocols over designs of multicast, on the switches of a testbed.",
     "down": "Remove a testbed.",

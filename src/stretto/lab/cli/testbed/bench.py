@@ -29,7 +29,7 @@ _DEFAULT_PROTOCOLS = "adaptive,speculative,multipaxos-batched"
 @click.option("--background", type=NumberRange(0, 1, max_open=True), default=0.0, show_default=True, help="Load by other traffic.")
 @click.option("--kill-root", is_flag=True, help="Half-way, the root switch that most multicasts pass loses its power.")
 @repeat_option
-@seed_option("Decides places, hashes, and the load.", 1)
+@seed_option("Seed for host placement, hashes and the load.", 1)
 @testbed_options
 @plot_option("throughput and reconciliations by design")
 @json_option

@@ -74,5 +74,5 @@ def _groups(topology: Topology, file: Path | None, senders: int | None, receiver
     if senders is None and receivers is None:
         return None if file is None else load(file, topology)
     if file is not None:
-        raise ConfigurationError("either a file of groups or numbers of senders and receivers", key="--groups")
+        raise ConfigurationError("cannot be combined with --senders or --receivers", key="--groups")
     return (place(topology, _MEMBERS if senders is None else senders, _MEMBERS if receivers is None else receivers, seed),)

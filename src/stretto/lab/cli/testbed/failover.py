@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 @placement_seed_option
 @json_option
 def command(name: str, topology: str | None, scale: float | None, as_json: bool, **trial: Any) -> None:
-    """Kill a root or a link that a group's multicasts pass, and bring it back: what receivers miss, and when the controller acted.
+    """Kill and revive a root or a link on a group's path. Report the lost messages and the controller's reaction time.
 
     Uses the testbed that is up, or one that is up for this run only.
     """
@@ -47,7 +47,7 @@ def _print(event: Interruption) -> None:
         echo("  the controller had nothing to do")
     else:
         echo(
-            f"  the controller had noticed it after {event.noticed_ms:.1f} ms, and knew what to do after {event.computed_ms:.1f} ms; "
+            f"  the controller detected it after {event.noticed_ms:.1f} ms, and had new rules after {event.computed_ms:.1f} ms; "
             f"all switches had confirmed after {event.confirmed_ms:.1f} ms"
             + (f", now over {', '.join(event.roots)}" if event.roots else "")
         )

@@ -54,7 +54,7 @@ def command(
     plot: Path | None,
     **base: Any,
 ) -> None:
-    """How many messages receivers get in different orders, on real switches.
+    """Measure how many messages reach receivers in different orders, on real switches.
 
     Uses the testbed that is up, or one that is up for this run only. The group, the messages and the measures are those of `stretto network
     reorder`. Sockets on the hosts send and receive; what is measured is the order in which the kernel received the messages. With
@@ -93,7 +93,7 @@ def _runs(designs: Sequence[str], rates: Sequence[float], loads: Sequence[float]
     from stretto.lab.testbed.reordering import check
 
     if not rates or not loads or not designs:
-        raise ConfigurationError("--rate, --background and --design are not empty", key="reorder")
+        raise ConfigurationError("--rate, --background and --design must not be empty", key="reorder")
     settings = [experiment.Setting(topology="testbed", rate=rate, **base) for rate in rates]
     runs = [run for setting in settings for run in experiment.settings(setting, designs, loads, seeds)]
     return [check(run) for run in runs]
@@ -108,7 +108,7 @@ def _run(fabric: Fabric, controller: ControllerClient, runs: Sequence[Setting], 
 
     delay_ns = 0
     if model:
-        progress("how long switches need", None)
+        progress("measuring the switch delay", None)
         group = place(fabric.plan.topology, runs[0].senders, runs[0].receivers, runs[0].seed)
         delay_ns = switch_delay_ns(fabric, controller, group, runs[0].seed)
     plain: list[Any] = []

@@ -15,7 +15,7 @@ _OUTCOMES = {"made": "is up", "mended": "is complete again", "unchanged": "was u
 @name_option
 @click.option("--scale", type=float, help="The factor on the rates of all links.  [default: 0.02]")
 def command(topology: str | None, name: str, scale: float | None) -> None:
-    """Make a testbed, or bring back what is missing of it.
+    """Create a testbed, or repair an incomplete one.
 
     TOPOLOGY is named as in `stretto network`, or a .toml file. Without it: twelve switches in two pods and sixteen hosts. All links except
     those to the roots are then as fast as the hosts' links, so that messages can be reordered.

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @name_option
 @json_option
 def command(name: str, as_json: bool) -> int:
-    """Read back what the switches hold. Is it what was compiled, and does it do with packets what the design promises?
+    """Read back the switches' tables, and check them against the compiled rules and the design's guarantees.
 
     Exit status 1 if not. Switches that have failed are not asked.
     """
@@ -33,7 +33,7 @@ def command(name: str, as_json: bool) -> int:
 def _print(verification: Verification) -> None:
     compared = f"{verification.switches} switches, {verification.flows} flows, {verification.groups} flow groups"
     echo(f"{compared}: {len(verification.deviations)} deviate from what was compiled")
-    echo(f"packets of {verification.checked} senders followed: {len(verification.violations)} violations of what the design promises")
+    echo(f"packets of {verification.checked} senders traced: {len(verification.violations)} violations of the design's guarantees")
     for name in verification.unreachable:
         echo(f"{name} has failed and was not asked")
     for found in verification.deviations:

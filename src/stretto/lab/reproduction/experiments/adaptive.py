@@ -83,7 +83,7 @@ def _one_delay(rows: Rows) -> Finding:
     alone = rows.where(part=_ALONE)
     ours, theirs = (alone.where(protocol=name).median("latency_us.p50") for name in (_ADAPTIVE, _SPECULATIVE))
     more = (ours - theirs) / _DELAY_US
-    reason = f"A single session has its answer after {ours:.1f} us, with Speculative Paxos after {theirs:.1f} us; a message takes "
+    reason = f"A single session has its reply after {ours:.1f} us, with Speculative Paxos after {theirs:.1f} us; a message takes "
     return Finding(more, f"{more:.2f} message delays more", f"{reason}{_DELAY_US:g} us.")
 
 
@@ -104,7 +104,7 @@ def _flapping(rows: Rows) -> Finding:
     times = mine.spread("activations_per_bad_spell")[1]
     share = mine.median("slow_path_share")
     return Finding(
-        times, f"{times:.2f} times a bad spell", f"Half of the time is bad; the slow path was active for {share:.0%} of all time."
+        times, f"{times:.2f} times a bad period", f"Half of the time is bad; the slow path was active for {share:.0%} of all time."
     )
 
 
@@ -113,7 +113,7 @@ def _periods(rows: Rows) -> Finding:
     ours, theirs = (rows.where(part=_PERIODS, protocol=name) for name in (_ADAPTIVE, _BATCHED))
     ratio = ours.median("throughput_ops_s") / theirs.median("throughput_ops_s")
     good, bad = (ours.median(name) / theirs.median(name) for name in ("good_ops_s", "bad_ops_s"))
-    return Finding(ratio, f"{ratio:.2f} times", f"{good:.2f} times in good spells, {bad:.2f} times in bad ones.")
+    return Finding(ratio, f"{ratio:.2f} times", f"{good:.2f} times in good periods, {bad:.2f} times in bad ones.")
 
 
 def _processes(rows: Rows, protocol: str, processes: int) -> Rows:
@@ -209,16 +209,16 @@ def _troubles(rows: Rows) -> Table | None:
 def _alternation(rows: Rows) -> Table | None:
     columns = {
         "ops/s": _median("throughput_ops_s"),
-        "in good spells": _median("good_ops_s"),
-        "in bad spells": _median("bad_ops_s"),
+        "in good periods": _median("good_ops_s"),
+        "in bad periods": _median("bad_ops_s"),
         "slow path after, ms": _median("slow_path_after_ms", form=".2f"),
         "fast path after, ms": _median("fast_path_after_ms", form=".2f"),
-        "activations a bad spell": _median("activations_per_bad_spell", form=".2f"),
+        "activations per bad period": _median("activations_per_bad_spell", form=".2f"),
     }
     note = (
-        f"{_FEW_SESSIONS} sessions. Good and bad spells of {_PERIOD_NS / 1e6:g} ms alternate; in bad ones {_REORDERED:.0%} are reordered."
+        f"{_FEW_SESSIONS} sessions. Good and bad periods of {_PERIOD_NS / 1e6:g} ms alternate; in bad ones {_REORDERED:.0%} are reordered."
     )
-    return _table(rows, "adaptive-spells", "A network with alternating good and bad spells", columns, ("seed",), note)
+    return _table(rows, "adaptive-spells", "A network with alternating good and bad periods", columns, ("seed",), note)
 
 
 def _of_real(rows: Rows) -> Table | None:
@@ -266,11 +266,11 @@ _CLAIMS = (
         "at least as much", _BOTH, LEVEL, _in_trouble,
     ),
     _claim(
-        "spells", "alternating good and bad spells", "Over both its throughput is at least that of batched Paxos.",
+        "spells", "alternating good and bad periods", "Over both its throughput is at least that of batched Paxos.",
         "at least as much", _BOTH, LEVEL, _periods,
     ),
     _claim(
-        "flapping", "how often it adapts", "The slow path becomes active at most once in a bad spell.",
+        "flapping", "how often it adapts", "The slow path becomes active at most once in a bad period.",
         "at most once", (_ADAPTIVE,), AtMost(1, even=2, slack=0), _flapping,
     ),
     _claim(
@@ -306,7 +306,7 @@ EXPERIMENT = Experiment(
     "Adaptive Speculative Paxos where the fast path does not hold",
     "Is its throughput at least that of batched Paxos on bad networks and with dead or slow replicas, and how soon does it adapt?",
     f"Simulated with {_REPLICAS} replicas: messages reordered and lost, a follower dead or slow, and a network with alternating good "
-    f"and bad spells. On this machine: client processes whose multicasts arrive in different orders, {_SESSIONS_EACH} sessions in "
+    f"and bad periods. On this machine: client processes whose multicasts arrive in different orders, {_SESSIONS_EACH} sessions in "
     "each, and replicas that are killed. The claims are Stretto's own.",
     _points,
     _show,

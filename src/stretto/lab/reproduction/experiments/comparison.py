@@ -157,7 +157,7 @@ _CLAIMS = (
     ),
     Claim(
         "nopaxos-latency", "NOPaxos: latency against Paxos",
-        OSDI16, "evaluation", "At low load NOPaxos answers in 111 us, Paxos in 240 us.", "46% of Paxos's latency",
+        OSDI16, "evaluation", "At low load NOPaxos replies in 111 us, Paxos in 240 us.", "46% of Paxos's latency",
         ("nopaxos", "multipaxos"), AtMost(0.46), _latency_ratio("nopaxos" + _SWITCH, "multipaxos"),
     ),
     Claim(
