@@ -38,7 +38,7 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """How many jobs there are in each state."""
+    """The number of jobs in each state."""
 
     waiting: int
     running: int
@@ -76,8 +76,8 @@ class JobQueue(Service):
             self.running.discard(overdue)
             self.waiting.add(overdue[1])
         for number in self.waiting.range(limit=1):
-            former = self.jobs[number]
-            job = Job(number, former.task, former.attempt + 1, self.now_ns + seconds * 1_000_000_000)
+            previous = self.jobs[number]
+            job = Job(number, previous.task, previous.attempt + 1, self.now_ns + seconds * 1_000_000_000)
             self.jobs[number] = job
             self.waiting.discard(number)
             self.running.add((job.due_ns, number))
@@ -95,7 +95,7 @@ class JobQueue(Service):
 
     @query
     def sizes(self) -> Sizes:
-        """How many jobs there are in each state."""
+        """The number of jobs in each state."""
         return Sizes(len(self.waiting), len(self.running), self.submitted.value - len(self.jobs))
 
 

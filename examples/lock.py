@@ -1,6 +1,6 @@
 """A lock with a lease and a fencing token: state that depends on time, and errors of the service.
 
-A lease ends by itself, so a crashed owner cannot hold the lock for ever. The owner may not notice that its lease has ended (its
+A lease expires by itself, so a crashed owner cannot hold the lock for ever. The owner may not notice that its lease has expired (its
 process may have been paused), so the lock alone does not protect the resource. Each `acquire` therefore returns a greater token. The owner
 sends it with each request to the resource that the lock guards, and the resource refuses a token that is less than the greatest it has
 seen.
@@ -74,7 +74,7 @@ class Lock(Service):
 
     @query
     def holder(self) -> str | None:
-        """Who holds the lock now."""
+        """The current holder of the lock."""
         return self.owner.value if self.now_ns < self.until_ns.value else None
 
     def _check(self, token: int) -> None:

@@ -30,9 +30,9 @@ def on_sockets() -> str:
     config = loopback_config(3, "chain", "stretto.apps.kv:KeyValueStore", multicast=False)
     with TemporaryDirectory() as folder:
         processes = []
-        for index, place in enumerate(config.places):
+        for index, address in enumerate(config.places):
             options = {"bootstrap": True, "log": Path(folder, f"replica-{index}.log")}
-            processes.append(get_context("spawn").Process(target=run_replica, args=(CHAIN, config, place, MACHINE), kwargs=options))
+            processes.append(get_context("spawn").Process(target=run_replica, args=(CHAIN, config, address, MACHINE), kwargs=options))
         try:
             for process in processes:
                 process.start()
@@ -60,7 +60,7 @@ def in_the_simulator(seed: int = 1) -> str:
 
 
 def in_the_explorer() -> str:
-    """Every order of what may happen in a small world, within bounds."""
+    """Explore every interleaving of events in a small, bounded model."""
     bounds = Bounds(replicas=3, clients=2, operations=2, timers=1, crashes=1)
     search = Search(World(CHAIN, bounds, durable=True))
     for _ in search.run():

@@ -13,7 +13,7 @@ from stretto.replication.messages import Bootstrap, GetTime, Reply, Request, Res
 from stretto.replication.rsm.state import ReplicatedState
 
 MAX_RESENT = 100
-"""How many entries are sent again at a time."""
+"""The maximum number of entries per retransmission."""
 
 
 class ChainReplica:
@@ -72,7 +72,7 @@ class ChainReplica:
     # Down the chain
 
     def on_request(self, request: Request) -> None:
-        """The head appends a new request. It answers a request that is committed already."""
+        """The head appends a new request, or resends the reply to a committed one."""
         if self.index != 0:
             return self.ignore("not the head")
         record = self.state.sessions.record_for(request)
@@ -85,7 +85,7 @@ class ChainReplica:
         return self._reply(request, record.results)
 
     def on_append(self, source: Address, message: Append) -> None:
-        """Append the next entry of the log before ours in the chain. If we have it already, tell again what is stored."""
+        """Append the predecessor's next entry. For a duplicate, resend the acknowledgement."""
         if source != self.index - 1:
             return self.ignore("not from the replica before this one")
         if message.position > self.state.log.last + 1:

@@ -41,7 +41,7 @@ class Prepare(Message, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class PrepareOk(Message, frozen=True, array_like=True, tag=33, gc=False):
-    """The answer: my log is yours up to `position`."""
+    """A follower's acknowledgement that its log matches the leader's up to `position`."""
 
     view: int
     position: int
@@ -81,7 +81,7 @@ class SmallReplica:
     - `state`: the log, and the sessions and the service after executing it.
     - `view`: the highest view that it has voted for or entered. `entered`: the last one that it was in. While it waits for the leader of
       `view`, that is a lower one.
-    - `heard`: whether it has heard the leader, or has voted, since its timer fired last.
+    - `saw_progress`: whether it has received a message from the leader, or has voted, since its timer last fired.
     - `acknowledged`: at the leader, up to which position each other log is equal. `votes`: those for `view`, by replica.
     """
 
@@ -93,7 +93,7 @@ class SmallReplica:
         self.n = config.n
         self.state = ReplicatedState(machine, config.limits.max_sessions, NEVER)
         self.view = self.entered = 0
-        self.heard = True
+        self.saw_progress = True
         self.acknowledged: dict[Address, int] = {}
         self.votes: dict[Address, Vote] = {}
         self._interval_ns = config.timeouts.ns("leader_timeout")
@@ -121,11 +121,11 @@ class SmallReplica:
 
     @property
     def leads(self) -> bool:
-        """Whether this replica leads, and has begun to."""
+        """Whether this replica is the leader and has entered its view."""
         return self.leader == self.index and self.entered == self.view
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Handle a client's request, or what another replica says about this view or a higher one. All else is ignored."""
+        """Handle a client's request, or a replica's message for this view or a higher one. Ignore everything else."""
         if isinstance(message, Request):
             if self.leads and source == message.client:
                 self.on_request(message)
@@ -133,7 +133,7 @@ class SmallReplica:
             handlers = {Prepare: self.on_prepare, PrepareOk: self.on_prepare_ok, Vote: self.on_vote, StartView: self.on_start_view}
             handlers[type(message)](source, message)
 
-    def _tell_others(self, message: Message) -> None:
+    def _broadcast(self, message: Message) -> None:
         for peer in range(self.n):
             if peer != self.index:
                 self.port.send(peer, message)
@@ -141,29 +141,29 @@ class SmallReplica:
     # Normal case
 
     def on_request(self, request: Request) -> None:
-        """As the leader, append a new request, and send it to the others. Answer one again that is committed."""
+        """As the leader, append a new request, and send it to the others. Resend the reply to a committed one."""
         state, record = self.state, self.state.sessions.record_for(request)
         if record is None or request.number > record.number:
             state.append(request)
-            self._tell_others(Prepare(self.view, state.log.last, request, state.committed))
+            self._broadcast(Prepare(self.view, state.log.last, request, state.committed))
         elif request.number == record.number and record.position <= state.committed:
             self.port.send(request.client, Reply(self.view, request.session, request.number, record.results))
 
     def on_prepare(self, source: Address, message: Prepare) -> None:
         """Append the next entry of the leader's log. If one before it is missing, the next StartView has both."""
         if message.view == self.entered and message.position == self.state.log.last + 1:
-            self.heard = True
+            self.saw_progress = True
             self.state.append(message.request)
             self._acknowledge(message.committed)
 
     def _acknowledge(self, committed: int) -> None:
-        """Our log is the leader's: say how long it is, and commit what the leader has committed of it."""
+        """Acknowledge our log, which matches the leader's, and commit it up to the leader's commit position."""
         state = self.state
         state.commit_up_to(max(state.committed, min(committed, state.log.last)))
         self.port.send(self.leader, PrepareOk(self.view, state.log.last))
 
     def on_prepare_ok(self, source: Address, message: PrepareOk) -> None:
-        """As the leader, commit what a majority has, this replica included, and answer the clients."""
+        """As the leader, commit the entries that a majority has, this replica included, and reply to the clients."""
         state = self.state
         if self.leads and message.view == self.view:
             self.acknowledged[source] = max(message.position, self.acknowledged.get(source, 0))
@@ -176,23 +176,23 @@ class SmallReplica:
     # View change
 
     def on_timer(self, name: str) -> None:
-        """A leader shows by its log that it is alive. Whoever has not heard it since the last time votes for the next view."""
+        """The leader sends its log as a heartbeat. Any other replica that saw no progress since the last tick votes for the next view."""
         self.port.set_timer("tick", self._interval_ns)
         if self.leads:
-            self._tell_others(StartView(self.view, self.state.log.entries(1), self.state.committed))
-        elif self.heard:
-            self.heard = False
+            self._broadcast(StartView(self.view, self.state.log.entries(1), self.state.committed))
+        elif self.saw_progress:
+            self.saw_progress = False
         else:
             self._vote(self.view + 1)
 
     def _vote(self, view: int) -> None:
-        """Leave all lower views, for good: the record is on disk before anybody hears of it."""
+        """Leave all lower views, for good: the record is on disk before the vote is sent."""
         self.view = view
-        self.heard = True
+        self.saw_progress = True
         self.port.persist(Voted(view))
         vote = Vote(view, self.entered, self.state.log.entries(1))
         self.votes = {self.index: vote}
-        self._tell_others(vote)
+        self._broadcast(vote)
 
     def on_vote(self, source: Address, message: Vote) -> None:
         """Vote for a higher view too. As its leader, begin it with the best log of a majority."""
@@ -202,11 +202,11 @@ class SmallReplica:
         if self.leader == self.index and self.entered < self.view and len(self.votes) > self.n // 2:
             best = max(self.votes.values(), key=lambda vote: (vote.entered, len(vote.log)))
             self._enter(self.view, best.log)
-            self._tell_others(StartView(self.view, best.log, self.state.committed))
+            self._broadcast(StartView(self.view, best.log, self.state.committed))
 
     def on_start_view(self, source: Address, message: StartView) -> None:
         """Take over the leader's log. It only grows within a view, so a shorter one than ours is late."""
-        self.heard = True
+        self.saw_progress = True
         if message.view > self.entered or len(message.log) > self.state.log.last:
             self._enter(message.view, message.log)
         self._acknowledge(message.committed)
@@ -220,9 +220,9 @@ class SmallReplica:
     # Watching
 
     def snapshot(self) -> Any:
-        """All that decides what the replica does next, as plain data: the explorer takes equal snapshots for equal states."""
-        heard = [self.heard, sorted(self.acknowledged.items()), sorted(self.votes.items())]
-        return [self.view, self.entered, heard, self.state.committed, self.state.log.last_hash, self.state.snapshot()]
+        """The replica's whole state as plain data. The explorer treats equal snapshots as the same state."""
+        saw_progress = [self.saw_progress, sorted(self.acknowledged.items()), sorted(self.votes.items())]
+        return [self.view, self.entered, saw_progress, self.state.committed, self.state.log.last_hash, self.state.snapshot()]
 
     def metrics(self) -> dict[str, Any]:
         """Counters and gauges."""

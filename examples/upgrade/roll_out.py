@@ -1,7 +1,7 @@
 """A rolling upgrade: the replicas of a loaded cluster get a new release one by one, and no call fails.
 
 `first/inventory.py` and `second/inventory.py` are two releases of one service. Clients of the first release call it all the time, while
-each replica is ended and started again with the second. Then version 2 becomes active by itself.
+each replica is restarted with the second. Then version 2 becomes active by itself.
 
 Run it, in this folder:
 
@@ -38,7 +38,7 @@ SETTLED_SECONDS = 0.5
 
 
 class Load:
-    """Clients that call without a break. `calls`, `failed`: how many; `longest_s`: the longest time without an answer since it was set."""
+    """Clients that call without a break. `calls`, `failed`: how many; `longest_s`: the longest time without a reply since it was set."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -61,7 +61,7 @@ class Load:
             self.calls += 1
 
     def taken(self) -> int:
-        """The longest time without an answer since this was asked last, in milliseconds."""
+        """The longest time without a reply since the previous call of this method, in milliseconds."""
         longest, self.longest_s = self.longest_s, 0.0
         return round(longest * 1_000)
 
@@ -72,7 +72,7 @@ def serves(cluster: LocalCluster, index: int) -> bool:
 
 
 async def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait until a condition holds. Raises TimeoutError that says what was waited for."""
+    """Wait until a condition holds. Raises TimeoutError with the message `what`."""
     deadline = time.monotonic() + 60
     while not await asyncio.to_thread(condition):
         if time.monotonic() > deadline:
@@ -81,8 +81,8 @@ async def until(condition: Callable[[], bool], what: str) -> None:
 
 
 async def reserve(cluster: LocalCluster) -> str:
-    """What a client of the second release prints."""
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(places("second"))}
+    """The output of a client of the second release."""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(module_path("second"))}
     command = (sys.executable, str(HERE / "reserve.py"), str(cluster.file))
     process = await asyncio.create_subprocess_exec(*command, env=environment, stdout=asyncio.subprocess.PIPE)
     return (await process.communicate())[0].decode().strip()
@@ -92,7 +92,7 @@ async def roll_out(directory: Path) -> None:
     """Start a cluster with the first release, and upgrade it to the second."""
     releases = ["first"] * 3
     config = loopback_config(3, "adaptive", "inventory:Inventory")
-    cluster = LocalCluster.create(directory, config, lambda index: ("env", f"PYTHONPATH={os.pathsep.join(places(releases[index]))}"))
+    cluster = LocalCluster.create(directory, config, lambda index: ("env", f"PYTHONPATH={os.pathsep.join(module_path(releases[index]))}"))
     load = Load()
     try:
         await asyncio.to_thread(cluster.start)
@@ -122,8 +122,8 @@ async def roll_out(directory: Path) -> None:
         await asyncio.to_thread(cluster.stop)
 
 
-def places(release: str) -> list[str]:
-    """Where a replica with that release looks for modules."""
+def module_path(release: str) -> list[str]:
+    """The module search path of a replica with that release."""
     return [str(HERE / release), *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
 
 

@@ -33,12 +33,12 @@ def session(file: Path) -> str:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
-    """A copy of the examples; a cluster that was started there is ended."""
-    place = tmp_path / "examples"
-    shutil.copytree(EXAMPLES, place, ignore=shutil.ignore_patterns("__pycache__"))
-    yield place
-    if (place / "cluster.toml").exists():
-        LocalCluster(place).stop()
+    """A copy of the examples; a cluster that was started there is stopped."""
+    directory = tmp_path / "examples"
+    shutil.copytree(EXAMPLES, directory, ignore=shutil.ignore_patterns("__pycache__"))
+    yield directory
+    if (directory / "cluster.toml").exists():
+        LocalCluster(directory).stop()
 
 
 SHOWN = [name for name in NAMES if name != "small/__init__.py"]  # a protocol; see test_small.py

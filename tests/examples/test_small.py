@@ -76,10 +76,10 @@ class TakesFromLowerViews(SmallReplica):
     """Votes, and goes on in the view in which it was."""
 
     def _vote(self, view):
-        former = self.view
+        previous = self.view
         super()._vote(view)
         if self.leader != self.index:
-            self.view = former
+            self.view = previous
 
 
 @pytest.mark.thorough

@@ -72,14 +72,14 @@ def test_rules_are_correct_after_random_failures_and_unreachable_members_are_rep
 
 def path_exists(topology: Topology, failed: Failed, sender: str, member: str) -> bool:
     """Whether there is a path up and then down, found without the code under test."""
-    places, found = [(sender, False)], set()
-    while places:
-        node, fell = places.pop()
+    states, found = [(sender, False)], set()
+    while states:
+        node, fell = states.pop()
         for port, wire in topology.wires[node].items():
             falls = topology.level[wire.peer] < topology.level[node]
             if (node, port) not in failed.ports and (falls or not fell) and (wire.peer, falls) not in found:
                 found.add((wire.peer, falls))
-                places.append((wire.peer, falls))
+                states.append((wire.peer, falls))
     return (member, True) in found
 
 

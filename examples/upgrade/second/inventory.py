@@ -10,7 +10,7 @@ class NotEnough(ApplicationError):
 
 
 class Inventory(Service):
-    """How much there is of each item, and for whom some of it is reserved."""
+    """The stock of each item, and its reservations."""
 
     version = 2
     previous = inventory_v1.Inventory  # a copy of the first release; it runs until version 2 is active
@@ -27,7 +27,7 @@ class Inventory(Service):
 
     @operation
     def change(self, item: str, amount: int) -> int:
-        """Add so much, or take it if `amount` is negative. Returns what there is then."""
+        """Add `amount`, which may be negative. Returns the new stock."""
         now = self.stock.get(item, 0) + amount
         if now < 0:
             raise NotEnough(f"{self.stock.get(item, 0)} {item}")
@@ -36,12 +36,12 @@ class Inventory(Service):
 
     @operation
     def reserve(self, item: str, who: str, amount: int) -> int:
-        """Take so much aside for somebody. Returns what is left."""
+        """Reserve some of an item. Returns the remaining stock."""
         left = self.change(item, -amount)
         self.reserved[item, who] = self.reserved.get((item, who), 0) + amount
         return left
 
     @query
     def count(self, item: str) -> int:
-        """How much there is."""
+        """The stock of an item."""
         return self.stock.get(item, 0)

@@ -252,19 +252,19 @@ class _Plain:
         missed: list[str] = []
         for member in self.group.members:
             rack = self.routes.rack(member)
-            place = None if rack is None else next((p for p in ((rack[0], False), (rack[0], True)) if p in before), None)
-            if rack is None or place is None:
+            state = None if rack is None else next((p for p in ((rack[0], False), (rack[0], True)) if p in before), None)
+            if rack is None or state is None:
                 missed.append(member)
                 continue
             port = rack[1]
-            while port not in ports.setdefault(place[0], set()):
-                ports[place[0]].add(port)
-                if not before[place]:
+            while port not in ports.setdefault(state[0], set()):
+                ports[state[0]].add(port)
+                if not before[state]:
                     break
-                back = {hop: previous for previous, hop in ((p, Hop(w.peer_port, p[0], w.port)) for p, w in before[place])}
+                back = {hop: previous for previous, hop in ((p, Hop(w.peer_port, p[0], w.port)) for p, w in before[state])}
                 hop = choose(f"{self.key}|{label}", list(back))
-                arrival[place[0]] = hop.port
-                place, port = back[hop], hop.peer_port
+                arrival[state[0]] = hop.port
+                state, port = back[hop], hop.peer_port
         for node, out in ports.items():
             if node == switch:
                 self.rules.setdefault(node, []).append(Rule(Match(self.group.address, in_port=in_port), tuple(sorted(out)), label))

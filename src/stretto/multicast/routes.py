@@ -101,20 +101,20 @@ class Routes:
         return next(((hop.peer, hop.peer_port) for hop in self.up[host]), None)
 
     def shortest(self, start: str) -> dict[tuple[str, bool], list[tuple[tuple[str, bool], Hop]]]:
-        """All shortest paths from a switch: for each place, the places before it and the hops from those.
+        """All shortest paths from a switch: for each state, the states before it and the hops from those.
 
-        A place is a switch, and whether the path to it has already gone down.
+        A search state is a switch, and whether the path to it has already gone down.
         """
         if start not in self._shortest:
             before: dict[tuple[str, bool], list[tuple[tuple[str, bool], Hop]]] = {(start, False): []}
             frontier = [(start, False)]
             while frontier:
                 found: dict[tuple[str, bool], list[tuple[tuple[str, bool], Hop]]] = {}
-                for place in frontier:
-                    for goes_down, hops in ((False, () if place[1] else self.up[place[0]]), (True, self.down[place[0]])):
+                for state in frontier:
+                    for goes_down, hops in ((False, () if state[1] else self.up[state[0]]), (True, self.down[state[0]])):
                         for hop in hops:
                             if (hop.peer, goes_down) not in before and self.topology.level[hop.peer]:
-                                found.setdefault((hop.peer, goes_down), []).append((place, hop))
+                                found.setdefault((hop.peer, goes_down), []).append((state, hop))
                 before |= found
                 frontier = list(found)
             self._shortest[start] = before

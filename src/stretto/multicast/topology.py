@@ -25,7 +25,7 @@ from stretto.core.text_files import read_text
 PS_PER_NS = 1_000
 PS_PER_S = 10**12
 NEVER = 2**63 - 1
-"""The moment of what does not happen, such as the arrival of a packet that was dropped."""
+"""The time of an event that never happens, such as the arrival of a packet that was dropped."""
 LARGEST_PACKET_BYTES = 1_538
 """A full Ethernet frame on the wire: 1,500 bytes, header, checksum, preamble and gap."""
 

@@ -64,7 +64,7 @@ def test_the_interval_is_that_of_the_sign_test(pairs: int, interval: tuple[int |
 
 
 def compare(capsys: pytest.CaptureFixture[str], *arguments: str) -> dict[str, Any]:
-    """What a comparison of this tree with itself prints."""
+    """The output of a comparison of this checkout with itself."""
     assert run(["bench", "--against", str(HERE), *arguments, "--json"]) == 0
     printed: dict[str, Any] = json.loads(capsys.readouterr().out)
     return printed

@@ -47,7 +47,7 @@ def bench_until(holds: Callable[[dict[str, Any]], bool], capsys: pytest.CaptureF
 
 
 def check(figures: dict[str, Any]) -> None:
-    """What holds for every run in which nothing went wrong."""
+    """Check the invariants of a run without failures."""
     assert figures["operations"] > 0
     assert figures["throughput_ops_s"] == figures["operations"] / figures["seconds"]
     assert sum(figures["operations_by_second"]) == figures["operations"]

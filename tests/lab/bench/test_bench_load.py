@@ -1,4 +1,4 @@
-"""The open loop, with a cluster that answers when the test says so."""
+"""The open loop, with a cluster that replies when the test says so."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7000 + index) for index in rang
 
 
 class Host:
-    """Answers opening calls at once, and keeps the others."""
+    """Replies to opening calls at once, and keeps the others."""
 
     def __init__(self) -> None:
         self.calls: list[Callable[[Any], None]] = []
@@ -74,7 +74,7 @@ def test_latency_counts_from_when_an_operation_was_due_though_no_session_was_fre
     recorded = run_load(1, [5], then).recording.recorded
     assert recorded is not None
     assert recorded.before.total == recorded.waits.total == 10
-    # Due 5 ms after each other and answered together, so the last one waited 45 ms less than the first.
+    # Due 5 ms after each other and completed together, so the last one waited 45 ms less than the first.
     longest, shortest = recorded.before.percentiles_us([1.0, 0.0])
     assert longest is not None
     assert shortest is not None

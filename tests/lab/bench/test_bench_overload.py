@@ -31,9 +31,9 @@ def test_calls_that_a_slow_generator_starts_too_late_are_not_offered():
     assert steady_state([Call(15, 21, 22, "answered")], seconds=20, timeout_s=5)["offered_ops_s"] == 0
 
 
-@pytest.mark.parametrize(("answers", "stall_s"), [([], 10), ([6, 9], 6), ([8, 1], 7), ([1, 2, 30], 8)])
-def test_stall_includes_both_ends_of_the_load_and_ignores_failures(answers, stall_s):
-    assert longest_stall_s([*map(call, answers), call(5, 0, "not_sent")], 10) == stall_s
+@pytest.mark.parametrize(("replies", "stall_s"), [([], 10), ([6, 9], 6), ([8, 1], 7), ([1, 2, 30], 8)])
+def test_stall_includes_both_ends_of_the_load_and_ignores_failures(replies, stall_s):
+    assert longest_stall_s([*map(call, replies), call(5, 0, "not_sent")], 10) == stall_s
 
 
 @pytest.mark.parametrize(("bad", "expected_s"), [(call(3, 4), 0), (call(9, 1), 5), (call(12, 0, "not_sent"), 8), (call(22, 1), None)])

@@ -34,10 +34,10 @@ def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypa
     redis = ["SET of one Redis"] if one_call.has_redis() else []
     names = ["bare echo", *redis, "put", "await put", f"put of {HERE}"]
     assert list(found["variants"]) == names
-    for place, figures in enumerate(found["variants"].values()):
+    for index, figures in enumerate(found["variants"].values()):
         assert 0 < figures["p50_us"] <= figures["p90_us"]
         assert min(figures["caller_cpu_us"], figures["server_cpu_us"]) > 0
-        assert list(figures["ratio_to"]) == names[:place]
+        assert list(figures["ratio_to"]) == names[:index]
     assert found["measured_on"]["optimised"] == is_optimised()
     wait_for(lambda: alive(tmp_path) == [], "all processes end")
 

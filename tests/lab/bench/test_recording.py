@@ -1,4 +1,4 @@
-"""What is kept of operations, against what the operations were."""
+"""Recordings are compared with the operations that they summarise."""
 
 from __future__ import annotations
 

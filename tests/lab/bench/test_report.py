@@ -21,12 +21,12 @@ MS = 1_000_000
 
 
 def metrics(uptime_s: float, cpu_s: float, **counters: Any) -> dict[str, Any]:
-    """What a process tells of itself."""
+    """The metrics that a process reports."""
     return {"uptime_s": uptime_s, "cpu_s": cpu_s, "rss_bytes": 50_000_000, "batched_sockets": True, **counters}
 
 
 def client_run(ended_ms: list[float], latency_us: float = 1.5, split_ms: float | None = None) -> ClientRun:
-    """A client whose operations ended at these times after the start, at 10 s; measured for two seconds."""
+    """A client whose operations completed at these times after the start, at 10 s; measured for two seconds."""
     recording = Recording()
     recording.measure(10_000 * MS, 12_000 * MS)
     if split_ms is not None:
@@ -43,7 +43,7 @@ def client_run(ended_ms: list[float], latency_us: float = 1.5, split_ms: float |
 
 
 def measurement(clients: list[ClientRun], kill: Kill | None = None) -> Measurement:
-    """Two seconds, three replicas; replica 2 answered no more at the end."""
+    """Two seconds, three replicas; replica 2 did not reply at the end."""
     before = [metrics(1.0, 0.5, view=0, leader=0, reconciliations=1, ignored_messages={"late": 1}) for _ in range(3)]
     after: list[dict[str, Any] | None] = [
         metrics(5.0, 1.5, view=0, leader=0, reconciliations=5, ignored_messages={"late": 4, "new": 2}),

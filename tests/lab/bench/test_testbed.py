@@ -16,22 +16,22 @@ TOPOLOGY = named("testbed")
 
 @pytest.mark.parametrize("protocol", protocol_names())
 def test_all_protocols_have_the_same_hosts(protocol: str) -> None:
-    places, others = (place_cluster(TOPOLOGY, name, 3, 2, seed=7) for name in (protocol, "speculative"))
-    assert places.clients == others.clients
-    assert places.replicas == others.replicas[: len(places.replicas)]
-    assert len({*places.members, *places.clients}) == len(places.members) + len(places.clients)
-    assert set(places.group.members) == set(places.replicas)
-    assert set(places.group.senders) == {*places.members, *places.clients}
+    placement, others = (place_cluster(TOPOLOGY, name, 3, 2, seed=7) for name in (protocol, "speculative"))
+    assert placement.clients == others.clients
+    assert placement.replicas == others.replicas[: len(placement.replicas)]
+    assert len({*placement.members, *placement.clients}) == len(placement.members) + len(placement.clients)
+    assert set(placement.group.members) == set(placement.replicas)
+    assert set(placement.group.senders) == {*placement.members, *placement.clients}
 
 
 @pytest.mark.parametrize("protocol", protocol_names())
 def test_a_configuration_names_the_hosts_of_its_members(protocol: str) -> None:
-    places, names = place_cluster(TOPOLOGY, protocol, 3, 2, seed=7), Plan(TOPOLOGY, "t")
-    config = config_at(places, names, protocol, "null")
-    assert [member.host for member in config.members] == [names.address(host) for host in places.members]
-    assert config.n == len(places.replicas)
+    placement, names = place_cluster(TOPOLOGY, protocol, 3, 2, seed=7), Plan(TOPOLOGY, "t")
+    config = config_at(placement, names, protocol, "null")
+    assert [member.host for member in config.members] == [names.address(host) for host in placement.members]
+    assert config.n == len(placement.replicas)
     assert config.multicast is not None
-    assert config.multicast.group == places.group.address
+    assert config.multicast.group == placement.group.address
 
 
 def test_too_few_hosts() -> None:
@@ -42,9 +42,9 @@ def test_too_few_hosts() -> None:
 @pytest.mark.parametrize("design", DESIGNS)
 @pytest.mark.parametrize("seed", range(5))
 def test_the_busiest_root_is_one_that_carries_the_group(design: str, seed: int) -> None:
-    places = place_cluster(TOPOLOGY, "speculative", 3, 3, seed)
-    compiled = rules_for(TOPOLOGY, places.group, Design(design, salt=seed))
-    root = busiest_root(TOPOLOGY, places.group, Design(design, salt=seed))
+    placement = place_cluster(TOPOLOGY, "speculative", 3, 3, seed)
+    compiled = rules_for(TOPOLOGY, placement.group, Design(design, salt=seed))
+    root = busiest_root(TOPOLOGY, placement.group, Design(design, salt=seed))
     assert root in TOPOLOGY.roots
     if design == "serialised":
         assert compiled.roots == (root,)

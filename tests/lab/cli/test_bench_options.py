@@ -58,7 +58,7 @@ def table():
 
 @pytest.mark.thorough
 def test_which_options_go_together(tmp_path, monkeypatch):
-    """The file has what `table` returns; write it anew after a change that is meant."""
+    """The file holds the output of `table`; regenerate it after an intended change."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("stretto.lab.cli.bench.ended_by_signals", begin)
     monkeypatch.setattr("stretto.lab.bench.profiling.profiler", lambda: "py-spy")

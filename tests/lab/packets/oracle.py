@@ -19,7 +19,7 @@ from stretto.multicast.rules import PRIORITY, Rules
 from stretto.multicast.topology import Topology
 
 Action: TypeAlias = Callable[[int], object]
-"""What happens at a moment, which it is given."""
+"""An event's callback, which is given the time."""
 Cross: TypeAlias = tuple[int, int, Sequence[tuple[str, int]]]
 
 FAILURE, ENTRY, QUEUEING, SENDING = range(4)

@@ -1,4 +1,4 @@
-"""Spells are distinguished, and how soon a protocol has adapted to one is measured."""
+"""Good and bad periods are measured separately, with the time that a protocol takes to adapt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PERIOD_NS = 4_000_000
 
 
 def samples(active: str, rates: tuple[int, ...] = (9, 9, 2, 1, 2, 1)) -> list[Sample]:
-    """A sample each millisecond, of spells of 4. `active`: where the slow path is active. `rates`: operations in each interval."""
+    """A sample each millisecond, of periods of 4. `active`: where the slow path is active. `rates`: operations in each interval."""
     found, completed = [], 0
     for index, mark in enumerate(active):
         completed += rates[index // 4]

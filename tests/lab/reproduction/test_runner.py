@@ -120,10 +120,10 @@ def test_there_is_time_for_all_of_it() -> None:
     from stretto.lab.reproduction import experiments
     from stretto.lab.reproduction.experiment import protocols
 
-    for quick, most_s in ((True, 310), (False, 3_900)):
+    for quick, max_s in ((True, 310), (False, 3_900)):
         scope = Scope(quick, 1, COSTS, protocols())
         jobs = [runner.Job(name, "", point) for name in experiments.NAMES for point in experiments.experiment(name).points(scope)]
-        assert runner.Plan({}, jobs).expected_s(1.0, 2) < most_s
+        assert runner.Plan({}, jobs).expected_s(1.0, 2) < max_s
 
 
 def test_rows_are_chosen_and_summed_up() -> None:
@@ -136,7 +136,7 @@ def test_rows_are_chosen_and_summed_up() -> None:
 
 
 def test_factors_name_variants(tmp_path: Path) -> None:
-    """What a point is called stands in its row, whatever the figures say of themselves."""
+    """A point's factors take precedence over figures of the same name in its row."""
     (first, _) = points(SCOPE)
     assert isinstance(first, Simulated)
     variant = Simulated({"protocol": "unreplicated, again"}, first.spec)

@@ -24,7 +24,7 @@ from stretto.multicast.topologies import named
 pytestmark = pytest.mark.xdist_group("testbed")
 
 GROUP, PORT, OTHER_PORT = "239.83.84.1", 7000, 7001
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 def endpoint(testbed: Fabric, host: str, port: int = 0) -> socket.socket:
@@ -40,7 +40,7 @@ def endpoint(testbed: Fabric, host: str, port: int = 0) -> socket.socket:
 
 
 def eventually(holds: Callable[[], bool]) -> bool:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not holds():
         if time.monotonic() > deadline:
             return False
@@ -60,7 +60,7 @@ def reaches(testbed: Fabric, source: str, target: str) -> bool:
 
 
 def until_rules_work(sender: socket.socket, receiver: socket.socket) -> None:
-    """Send empty multicasts until one arrives, because a switch may use cached flows of former rules for milliseconds."""
+    """Send empty multicasts until one arrives, because a switch may use cached flows of previous rules for milliseconds."""
     receiver.settimeout(0.02)
 
     def arrives() -> bool:
@@ -75,9 +75,9 @@ def until_rules_work(sender: socket.socket, receiver: socket.socket) -> None:
 
 
 def drain(receiver: socket.socket, expected: int = 0) -> list[bytes]:
-    """What arrives until there is silence. Waits for that many messages, the empty ones of `until_rules_work` aside."""
+    """The messages that arrive until there is silence. Waits for that many messages, the empty ones of `until_rules_work` aside."""
     got: list[bytes] = []
-    receiver.settimeout(PATIENCE_S)
+    receiver.settimeout(TIMEOUT_S)
     with suppress(TimeoutError):
         while sum(map(bool, got)) < expected:
             got.append(receiver.recv(2_000))

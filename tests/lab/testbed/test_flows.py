@@ -25,7 +25,7 @@ HOSTS = {f"10.83.0.{number}": name for number, name in enumerate("abc", 1)}
 ADDRESSES = {name: address for address, name in HOSTS.items()}
 PORTS = (1, 2, 32, 200)
 Done: TypeAlias = tuple[list[int], int, str]
-"""What becomes of a packet: the ports that its copies leave by, their label and their queue."""
+"""A forwarding decision for a packet: the ports that its copies leave by, their label and their queue."""
 
 
 @st.composite

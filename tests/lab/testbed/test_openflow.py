@@ -78,8 +78,8 @@ def test_bytes_never_raise(kind: int, body: bytes) -> None:
 @settings(max_examples=200, deadline=None)
 def test_damaged_replies_never_raise(damage: list[tuple[int, int]], end: int) -> None:
     body = bytearray(flow_stats(FLOW, more=False))
-    for place, value in damage:
-        body[place % len(body)] = value
+    for offset, value in damage:
+        body[offset % len(body)] = value
     decode(19, bytes(body[:end]))
 
 

@@ -38,21 +38,21 @@ def test_the_directory_exists_while_it_is_locked_and_is_removed_when_empty(tmp_p
 
 
 def test_the_record_is_removed_last_and_its_directory_with_it(tmp_path: Path) -> None:
-    place = tmp_path / "a"
-    with record.locked(place):
-        RECORD.save(place)
-        (place / "leaf0").mkdir()
-        (place / "leaf0" / "log").write_text("")
-    assert record.load(place) == RECORD
-    with record.locked(place):
-        record.remove(place)
-    assert not place.exists()
+    directory = tmp_path / "a"
+    with record.locked(directory):
+        RECORD.save(directory)
+        (directory / "leaf0").mkdir()
+        (directory / "leaf0" / "log").write_text("")
+    assert record.load(directory) == RECORD
+    with record.locked(directory):
+        record.remove(directory)
+    assert not directory.exists()
 
 
 def test_an_unfinished_record_leaves_nothing(tmp_path: Path) -> None:
-    place = tmp_path / "a"
-    place.mkdir()
-    (place / "record.json.unfinished").write_text("{")
-    with record.locked(place):
-        assert list(place.iterdir()) == []
-    assert not place.exists()
+    directory = tmp_path / "a"
+    directory.mkdir()
+    (directory / "record.json.unfinished").write_text("{")
+    with record.locked(directory):
+        assert list(directory.iterdir()) == []
+    assert not directory.exists()

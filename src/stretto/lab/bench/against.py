@@ -1,4 +1,4 @@
-"""Two source trees, or one with and without keys or with two orders, measured by turns: the ratios of their figures, pair by pair.
+"""Paired comparison of two checkouts, of one with and without keys, or of two orders.
 
 A machine that others share changes its speed from minute to minute, by far more than a change of code costs or saves. So both trees are
 measured in many short pairs, each directly after the other, and either one first equally often. What counts is the median of the ratios
@@ -34,16 +34,15 @@ Measure: TypeAlias = Callable[[], dict[str, float]]
 
 
 class Side(NamedTuple):
-    """One of the two that are compared: the directory from which Python imports stretto, and the ring and the `order` of its clusters, if
-    they have them."""
+    """One side of a comparison: the directory from which Python imports stretto, and its clusters' optional keyring and `order`."""
 
     source: Path
-    ring: Path | None = None
+    keyring: Path | None = None
     order: Order | None = None
 
     def environment(self) -> dict[str, str]:
         """The environment of its processes."""
-        return os.environ | {"PYTHONPATH": str(self.source), KEYS_VARIABLE: "" if self.ring is None else str(self.ring)}
+        return os.environ | {"PYTHONPATH": str(self.source), KEYS_VARIABLE: "" if self.keyring is None else str(self.keyring)}
 
 
 Pair: TypeAlias = tuple[dict[str, float], dict[str, float]]
@@ -54,7 +53,7 @@ _MMSG_EXTENSIONS = ("stretto/runtime/net/_mmsg*.so", "stretto/runtime/_batch*.so
 
 _DOUBT = 0.05
 _END_SECONDS = 10.0
-_WARM_UP, _TURNS = 1, 5
+_WARM_UP, _ROUNDS = 1, 5
 
 
 def source_of(tree: Path) -> Path:
@@ -71,9 +70,9 @@ def source_of(tree: Path) -> Path:
     return source.resolve()
 
 
-def own_side(ring: Path | None = None) -> Side:
+def own_side(keyring: Path | None = None) -> Side:
     """The code that this process imports."""
-    return Side(Path(__file__).resolve().parents[3], ring)
+    return Side(Path(__file__).resolve().parents[3], keyring)
 
 
 def paired(measure_pair: Callable[[int], Pair], pairs: int, progress: Progress) -> dict[str, Any]:
@@ -159,7 +158,7 @@ def _of_cluster(figures: Mapping[str, Any]) -> dict[str, float]:
 
 @contextmanager
 def in_one_process(side: Side, plan: Plan, protocol: str, replicas: int | None, *, by_part: bool) -> Iterator[Measure]:
-    """Measures one side by `stretto.lab.bench.turns`, as this tree has it. Ends its process on leaving the context."""
+    """Measures one side by `stretto.lab.bench.turns`, as this tree has it. Stops its process on leaving the context."""
     usual = asdict(Plan())
     changed = {name: value for name, value in asdict(plan).items() if value != usual[name]}  # the other code may not know all options
     settings = msgspec.json.encode(changed).decode()
@@ -193,7 +192,7 @@ def in_one_process(side: Side, plan: Plan, protocol: str, replicas: int | None, 
 
 @contextmanager
 def _process(command: list[str], side: Side) -> Iterator[subprocess.Popen[str]]:
-    """A process of one side, ended on leaving the context: by SIGTERM, so that it ends its own first."""
+    """Run a process of one side. On leaving the context it gets SIGTERM, so that it stops its children first."""
     pipe = subprocess.PIPE
     with interrupts_blocked():
         process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=side.environment())
@@ -224,18 +223,18 @@ def both_in_clusters(sides: tuple[Side, Side], arguments: Sequence[str], pairs: 
 def both_in_one_process(
     sides: tuple[Side, Side], plan: Plan, protocol: str, replicas: int | None, pairs: int, progress: Progress, *, by_part: bool = False
 ) -> dict[str, Any]:
-    """`paired` figures of `stretto.lab.bench.turns`; `by_part`: also of the parts of a turn.
+    """`paired` figures of `stretto.lab.bench.turns`; `by_part`: also of the parts of a loop iteration.
 
-    Each pair has new processes, since the layout of a process in memory makes it faster or slower for its whole life, by up to a twentieth.
-    In a pair, both take turns, and the median of each is its figure.
+    Each pair has new processes, since the layout of a process in memory makes it faster or slower for as long as it runs, by up to a
+    twentieth. In a pair, the two alternate, and the median of each is its figure.
     """
 
     def measure_pair(number: int) -> Pair:
         ordered = sides if number % 2 == 0 else sides[::-1]
         with ExitStack() as stack:
             measures = [stack.enter_context(in_one_process(side, plan, protocol, replicas, by_part=by_part)) for side in ordered]
-            taken = [[measure() for measure in measures] for _ in range(_WARM_UP + _TURNS)][_WARM_UP:]
-        first, second = ({name: median(one[name] for one in turn) for name in turn[0]} for turn in zip(*taken, strict=True))
+            taken = [[measure() for measure in measures] for _ in range(_WARM_UP + _ROUNDS)][_WARM_UP:]
+        first, second = ({name: median(one[name] for one in rounds) for name in rounds[0]} for rounds in zip(*taken, strict=True))
         return (first, second) if number % 2 == 0 else (second, first)
 
     return paired(measure_pair, pairs, progress)

@@ -1,4 +1,4 @@
-"""A program that makes the calls of windows, for `stretto.lab.bench.windows`, or answers them for the bare echo.
+"""The client program of `stretto.lab.bench.windows`. It also serves as a member of the bare echo.
 
     coordinator                 this program
          |<------ "ready\\n" -------|
@@ -26,9 +26,9 @@ from time import monotonic, perf_counter_ns, process_time_ns
 
 _VALUE = b"x" * 100
 _LONGEST_WINDOW_S = 0.5
-"""The time in seconds after which other work gets its turn, whatever happens."""
+"""Seconds after which the CPU is always released to other work."""
 _DRAWN_OPERATIONS = 20_000
-_REQUEST_BYTES, _ANSWER_BYTES = 170, 90
+_REQUEST_BYTES, _REPLY_BYTES = 170, 90
 """The sizes of datagrams for a `put` of such a value, in bytes."""
 
 
@@ -49,36 +49,36 @@ def redis_set(port: str) -> Callable[[], object]:
     return lambda: connection.set(b"key", _VALUE)
 
 
-def echo(places: str) -> Callable[[], object]:
-    """One datagram to a multicast group, and an answer from each member: GROUP:PORT:MEMBERS."""
-    group, port, members = places.split(":")
+def echo(target: str) -> Callable[[], object]:
+    """One datagram to a multicast group, and a reply from each member: GROUP:PORT:MEMBERS."""
+    group, port, members = target.split(":")
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.bind(("127.0.0.1", 0))
     sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
-    to, question = (group, int(port)), bytes(_REQUEST_BYTES)
+    to, request = (group, int(port)), bytes(_REQUEST_BYTES)
 
     def call() -> None:
-        sock.sendto(question, to)
+        sock.sendto(request, to)
         for _ in range(int(members)):
             sock.recv(65_536)
 
     return call
 
 
-def answer(places: str) -> None:
-    """Answer each datagram to the group: a member of the bare echo."""
-    group, port, _ = places.split(":")
+def serve_echo(target: str) -> None:
+    """Run a member of the bare echo, which replies to each datagram sent to the group."""
+    group, port, _ = target.split(":")
     listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     listening.bind((group, int(port)))
     membership = struct.pack("4s4s", socket.inet_aton(group), socket.inet_aton("127.0.0.1"))
     listening.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
-    answering = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    answering.bind(("127.0.0.1", 0))
+    replying = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    replying.bind(("127.0.0.1", 0))
     print("ready", flush=True)
-    said = bytes(_ANSWER_BYTES)
+    reply = bytes(_REPLY_BYTES)
     while True:
-        answering.sendto(said, listening.recvfrom(65_536)[1])
+        replying.sendto(reply, listening.recvfrom(65_536)[1])
 
 
 def keep_free(processor: str) -> None:
@@ -101,8 +101,8 @@ def keep_free(processor: str) -> None:
 
 def main(what: str, where: str) -> None:
     """Make the calls that are asked for."""
-    if what in ("answer", "calm"):
-        {"answer": answer, "calm": keep_free}[what](where)
+    if what in ("serve_echo", "calm"):
+        {"serve_echo": serve_echo, "calm": keep_free}[what](where)
         return
     if what == "await":
         asyncio.run(await_puts(where))
@@ -118,7 +118,7 @@ def main(what: str, where: str) -> None:
             called_ns = perf_counter_ns()
             call()
             times_ns.append(perf_counter_ns() - called_ns)
-        _tell(times_ns, process_time_ns() - began_ns)
+        _print_figures(times_ns, process_time_ns() - began_ns)
 
 
 async def await_puts(file: str) -> None:
@@ -134,7 +134,7 @@ async def await_puts(file: str) -> None:
             called_ns = perf_counter_ns()
             await store.put(b"key", _VALUE)
             times_ns.append(perf_counter_ns() - called_ns)
-        _tell(times_ns, process_time_ns() - began_ns)
+        _print_figures(times_ns, process_time_ns() - began_ns)
 
 
 def many_calls(callers: str, kind: str, file: str) -> None:
@@ -171,11 +171,11 @@ def many_calls(callers: str, kind: str, file: str) -> None:
         for _ in range(int(callers)):
             call(next(operations), partial(returned, began_ns))
         loop.run_forever()
-        _tell(times_ns, process_time_ns() - spent_ns, calls_s=count * 1e9 / (perf_counter_ns() - began_ns))
+        _print_figures(times_ns, process_time_ns() - spent_ns, calls_s=count * 1e9 / (perf_counter_ns() - began_ns))
         times_ns.clear()
 
 
-def _tell(times_ns: list[int], spent_ns: int, **more: float) -> None:
+def _print_figures(times_ns: list[int], spent_ns: int, **more: float) -> None:
     times_ns.sort()
     figures = {
         "p50_us": times_ns[len(times_ns) // 2],

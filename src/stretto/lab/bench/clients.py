@@ -40,16 +40,16 @@ from stretto.runtime.net.mmsg import Datagram, Send, send_many
 from stretto.runtime.system.loop import DatagramLoop
 
 OPEN_SECONDS = 30.0
-ANSWER_SECONDS = 30.0
+REPLY_TIMEOUT_S = 30.0
 _STOP = None
 _GC_THRESHOLDS = (50_000, 50, 100)
 _COUNT_SECONDS = 0.02
 _UNCOUNTED_NS = 100_000_000
-"""Operations that ended less than this time ago are not counted yet, so that a split that is still on its way applies to them."""
+"""Operations that completed less than this time ago are not counted yet, so that a split that is still on its way applies to them."""
 
 
 class LoadFailure(StrettoError):
-    """A client process failed, or did not answer in time."""
+    """A client process failed, or did not reply in time."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ class ClientRun:
 
 @dataclass(frozen=True)
 class Split:
-    """Tells a client process to record separately the latencies of operations that end at that time or later."""
+    """A command to a client process: record separately the latencies of operations that complete at `at_ns` or later."""
 
     at_ns: int
 
@@ -88,8 +88,8 @@ class ClientBug:
 # In the client process
 
 
-def _client_process(pipe: Connection, config: ClusterConfig, plan: Plan, process: int, turn: Lock | None) -> None:
-    send = send_many if turn is None else _by_turns(turn)
+def _client_process(pipe: Connection, config: ClusterConfig, plan: Plan, process: int, send_lock: Lock | None) -> None:
+    send = send_many if send_lock is None else _serialised(send_lock)
     try:
         with asyncio.Runner(loop_factory=DatagramLoop) as runner:
             runner.run(_serve(pipe, config, plan, process, send))
@@ -99,14 +99,14 @@ def _client_process(pipe: Connection, config: ClusterConfig, plan: Plan, process
         pipe.send(ClientBug(str(error)))
 
 
-def _by_turns(turn: Lock) -> Send:
+def _serialised(send_lock: Lock) -> Send:
     """Send only while no other process with this lock does.
 
     The loopback interface delivers within the call, so all receivers get the same order.
     """
 
     def send(sock: socket.socket, datagrams: list[Datagram]) -> int:
-        with turn:
+        with send_lock:
             return send_many(sock, datagrams)
 
     return send
@@ -196,12 +196,12 @@ class Clients:
             self._receive(pipe, OPEN_SECONDS, "could not open its sessions")
 
     def measure(self, start_ns: int, end_ns: int) -> None:
-        """Tell all to record between these times, and to read their counters at both."""
+        """Make all client processes record between these times, and read their counters at both."""
         for pipe in self.pipes:
             pipe.send((start_ns, end_ns))
 
     def split(self, at_ns: int) -> None:
-        """Tell all to record separately the latencies of what ends at that time or later."""
+        """Make all client processes record separately the latencies of operations that complete at `at_ns` or later."""
         for pipe in self.pipes:
             pipe.send(Split(at_ns))
 
@@ -214,22 +214,22 @@ class Clients:
             raise LoadFailure("a client process has died")
 
     def stop(self) -> list[ClientRun]:
-        """End the load and return what was recorded. Raises LoadFailure if a process does not answer in time."""
+        """End the load and return what was recorded. Raises LoadFailure if a process does not reply in time."""
         for pipe in self.pipes:
             pipe.send(_STOP)
-        return [self._receive(pipe, ANSWER_SECONDS, "did not send its recording") for pipe in self.pipes]
+        return [self._receive(pipe, REPLY_TIMEOUT_S, "did not send its recording") for pipe in self.pipes]
 
     def _receive(self, pipe: Connection, seconds: float, what: str) -> Any:
         index = self.pipes.index(pipe)
         if not pipe.poll(seconds):
             raise LoadFailure(f"client process {index} {what} within {seconds:.0f} s")
         try:
-            answer = pipe.recv()
+            reply = pipe.recv()
         except (EOFError, OSError):
             raise LoadFailure(f"client process {index} has died") from None
-        if isinstance(answer, ClientBug):
-            raise LoadFailure(f"client process {index}: {answer.text}")
-        return answer
+        if isinstance(reply, ClientBug):
+            raise LoadFailure(f"client process {index}: {reply.text}")
+        return reply
 
 
 OnHost = Callable[[int], AbstractContextManager[object]]
@@ -238,16 +238,18 @@ OnHost = Callable[[int], AbstractContextManager[object]]
 
 @contextmanager
 def client_processes(config: ClusterConfig, plan: Plan, on_host: OnHost = nullcontext) -> Iterator[Clients]:
-    """Start the client processes, and end them on leaving the context."""
+    """Start the client processes, and stop them on leaving the context."""
     spawn = multiprocessing.get_context("spawn")
     processes: list[SpawnProcess] = []
     pipes: list[Connection] = []
-    turn = spawn.Lock() if plan.one_order else None
+    send_lock = spawn.Lock() if plan.one_order else None
     try:
         for index in range(plan.client_processes):
             ours, theirs = spawn.Pipe()
             pipes.append(ours)
-            process = spawn.Process(target=_client_process, args=(theirs, config, plan, index, turn), name=f"client {index}", daemon=True)
+            process = spawn.Process(
+                target=_client_process, args=(theirs, config, plan, index, send_lock), name=f"client {index}", daemon=True
+            )
             with interrupts_blocked(), on_host(index):
                 process.start()
             processes.append(process)

@@ -46,7 +46,7 @@ class Kept(msgspec.Struct, kw_only=True):
 
 
 class Killed(msgspec.Struct, kw_only=True):
-    """Which replica was killed, and the longest time without results that followed."""
+    """The killed replica, and the longest time without results after the kill."""
 
     target: str
     gap_ms: float
@@ -156,7 +156,7 @@ def _read(file: Path, name: str) -> Result:
 
 
 def _check(file: Path, kept: _File) -> None:
-    """Check what the types do not."""
+    """Check the constraints that the types cannot express."""
     for prefix, run in [("", kept), *((f"runs[{number}].", run) for number, run in enumerate(kept.runs))]:
         histogram = run.latency_histogram
         if histogram is not None and len(histogram.lowest_ns) != len(histogram.counts):

@@ -1,7 +1,7 @@
-"""What weather costs: one cluster measured in fair weather, and then in each kind of bad weather, with the same load.
+"""The cost of degradations: one cluster is measured undisturbed, and then under each degradation, with the same load.
 
-The weather is that of `stretto torture`, but always equally strong, and it lasts as long as the measurement does. Overload is no weather of
-the machine: it is only more sessions.
+The degradations are those of `stretto torture`, but have a fixed strength and last for the whole measurement. Overload does not degrade the
+machine: it only adds sessions.
 """
 
 from __future__ import annotations
@@ -26,34 +26,34 @@ from stretto.lab.torture.degradations import MAKE, Scene
 from stretto.lab.torture.environment import Environment, environment
 from stretto.lab.torture.schedule import Period
 
-FAIR, OVERLOAD = "fair", "overload"
+BASELINE, OVERLOAD = "fair", "overload"
 NAMES = (OVERLOAD, "cpu_quota", "slow_disks", "slow_links", "deaf_to_clients")
-"""The weather that can be measured: what lasts, and neither ends a replica nor needs callers of its own."""
+"""The measurable degradations: those that last, and neither stop a replica nor need their own callers."""
 
 SESSIONS = 2_000
-"""Those of an overload."""
+"""The number of sessions under overload."""
 
 _STRENGTH = 0.41
 """From 0 to 1. Of slow disks, it makes 30 ms a sync."""
 
 _FIRST_LEADER = 0
-"""What hits one replica hits this one."""
+"""The target of degradations that affect a single replica."""
 
 
 def check_names(names: Sequence[str]) -> None:
-    """Raise ConfigurationError if one of these is no weather that can be measured."""
+    """Raise ConfigurationError unless each name is a measurable degradation."""
     for name in names:
         if name not in NAMES:
             raise ConfigurationError(f"cannot measure the degradation {name!r}: choose from {', '.join(NAMES)}", key="--degrade")
 
 
 def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress: Progress) -> list[Figures]:
-    """The figures in fair weather, and in each of these. `config`: what the cluster is like; it gets addresses of its own.
+    """The figures of the baseline and of each named degradation. The cluster follows `config`, but gets its own addresses.
 
-    Besides the usual ones, there are `weather`; `of_fair`, the throughput as a share of that in fair weather; and with disks `sync_ms`, the
-    mean time of a sync, and `calls_per_sync`, how many calls a session made in that time.
+    Besides the usual ones, there are `weather`, the degradation's name; `of_fair`, the throughput as a share of the baseline's; and with
+    disks `sync_ms`, the mean time of a sync, and `calls_per_sync`, how many calls a session made in that time.
 
-    Raises ConfigurationError if this machine cannot make the weather, and StrettoError if a replica or client process fails.
+    Raises ConfigurationError if this machine cannot apply a degradation, and StrettoError if a replica or client process fails.
     """
     definition, made = protocol(config.protocol), tuple(name for name in names if name != OVERLOAD)
     progress("starting replicas", None)
@@ -67,21 +67,21 @@ def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress
         definition.usual_sequencers,
         config.order,
         definition.observer is not None,
-    ) as place:
-        for name, reason in place.skipped.items():
+    ) as site:
+        for name, reason in site.skipped.items():
             raise ConfigurationError(f"{name} is not available on this machine: {reason}", key="--degrade")
         found: list[Figures] = []
-        for name in (FAIR, *names):
+        for name in (BASELINE, *names):
             load = replace(plan, sessions=SESSIONS) if name == OVERLOAD else plan
-            with _lasting(name, place) if name in made else nullcontext():
-                seen = measure(load, place.cluster.config, place.cluster, partial(_tell, progress, name))
-            refuse_the_dead(place.cluster, None)
-            figures, sync_ms = figures_of(load, place.cluster.config, seen), _sync_ms(seen)
+            with _lasting(name, site) if name in made else nullcontext():
+                seen = measure(load, site.cluster.config, site.cluster, partial(_show_progress, progress, name))
+            refuse_the_dead(site.cluster, None)
+            figures, sync_ms = figures_of(load, site.cluster.config, seen), _sync_ms(seen)
             throughput = figures["throughput_ops_s"]
-            fair = found[0]["throughput_ops_s"] if found else throughput
+            baseline = found[0]["throughput_ops_s"] if found else throughput
             own = {
                 "weather": name,
-                "of_fair": throughput / fair if fair else None,
+                "of_fair": throughput / baseline if baseline else None,
                 "sync_ms": sync_ms,
                 "calls_per_sync": None if sync_ms is None else throughput * sync_ms / 1e3 / load.sessions,
             }
@@ -89,30 +89,32 @@ def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress
     return found
 
 
-def _tell(progress: Progress, name: str, what: str, done: float | None) -> None:
+def _show_progress(progress: Progress, name: str, what: str, done: float | None) -> None:
     progress(f"{name}: {what}", done)
 
 
 def _sync_ms(seen: Measurement) -> float | None:
-    """How long a sync took on average while this was measured, in milliseconds; None if there was none."""
+    """The mean duration of a sync during the measurement, in milliseconds; None if there was none."""
     seconds = syncs = 0.0
     for before, after in zip(seen.before, seen.after, strict=True):
         if before is not None and after is not None and "fsync_s" in after:
-            (earlier, former), (later, latter) = ((one["fsync_s"]["sum"], one["fsync_s"]["buckets"]["+Inf"]) for one in (before, after))
-            seconds, syncs = seconds + later - earlier, syncs + latter - former
+            (earlier, syncs_before), (later, syncs_after) = (
+                (one["fsync_s"]["sum"], one["fsync_s"]["buckets"]["+Inf"]) for one in (before, after)
+            )
+            seconds, syncs = seconds + later - earlier, syncs + syncs_after - syncs_before
     return 1e3 * seconds / syncs if syncs else None
 
 
 @contextmanager
-def _lasting(name: str, place: Environment) -> Iterator[None]:
-    """Make this weather while in the context, from a thread of its own: a measurement does not run in an event loop."""
+def _lasting(name: str, site: Environment) -> Iterator[None]:
+    """Apply a degradation within the context. It gets its own thread, because a measurement has no event loop."""
     begun, over = threading.Event(), threading.Event()
-    connect = partial(connect_async, place.cluster.config)
+    connect = partial(connect_async, site.cluster.config)
     period = Period(0, name, (0,), leader=True, lasts_ns=0, strength=_STRENGTH)
 
     async def last() -> None:
         async with connect() as client:
-            scene = Scene(place, client.execute, client.execute, connect, kv_torture)
+            scene = Scene(site, client.execute, client.execute, connect, kv_torture)
             async with MAKE[name](scene, period, _FIRST_LEADER):
                 begun.set()
                 await asyncio.to_thread(over.wait)

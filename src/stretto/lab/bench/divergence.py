@@ -1,4 +1,4 @@
-"""How long a replica whose state differs from the others' goes on under load, until that is found out and it stops.
+"""The time until a replica whose state has diverged under load is detected and stops.
 
 The load is that of a closed loop of operations without effect. Far into it stands one whose result is another at one replica. That replica
 notes in its log when it executed it; the log also says when the replica stopped.
@@ -27,9 +27,9 @@ SERVICE = "stretto.lab.bench.divergence:DifferingMachine"
 _DIFFER = b"differ"
 _MARK = "STRETTO_BENCH_DIFFERS"
 _BEFORE = 20_000
-"""How many operations of the load come before the one that differs."""
+"""The number of operations before the divergent one."""
 
-_FEWEST = 3
+_MIN_REPLICAS = 3
 _SECONDS = 60.0
 _POLL_SECONDS = 0.02
 
@@ -38,7 +38,6 @@ class DifferingMachine(NullMachine):
     """A machine without state, in which one replica has another result of one operation."""
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
-        """See StateMachine."""
         if operation == _DIFFER and _MARK in os.environ:
             logging.getLogger("stretto.replica").info("differs")
             return _DIFFER, None
@@ -52,9 +51,9 @@ class _DifferingPlan(Plan):
 
 
 def check_size(config: ClusterConfig) -> None:
-    """Raise ConfigurationError if the cluster has too few replicas to tell which of them differs."""
-    if config.n < _FEWEST:
-        raise ConfigurationError(f"needs at least {_FEWEST} replicas to identify the divergent one; got {config.n}", key="--differ")
+    """Raise ConfigurationError if the cluster has too few replicas to identify the divergent one."""
+    if config.n < _MIN_REPLICAS:
+        raise ConfigurationError(f"needs at least {_MIN_REPLICAS} replicas to identify the divergent one; got {config.n}", key="--differ")
 
 
 def found_after_ms(plan: Plan, config: ClusterConfig, progress: Progress) -> float:

@@ -1,4 +1,4 @@
-"""What callers of the ready-made services do again and again, and as a measure what those of the key-value store do."""
+"""The call sequences that benchmark the ready-made services, and a key-value put as their baseline."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from stretto.client.async_cluster import AsyncCluster
 from stretto.services.combine import combine
 
 Together = combine(KeyValueStore, Locks, Queues)
-"""What the replicas replicate."""
+"""The replicated service. Cluster files name it by this module's path."""
 
 _VALUE = b"x" * 32
 _LEASE_MS = 60_000
 
 
-class Errand(NamedTuple):
+class CallSequence(NamedTuple):
     """`calls` is the number of calls that `run(cluster, name)` makes. Each caller has a name of its own, so that none waits for another."""
 
     calls: int
@@ -40,6 +40,6 @@ async def _work(cluster: AsyncCluster, name: str) -> None:
     await cluster.call(Queues.finish_job, job.number, job.attempt)
 
 
-PUT = Errand(1, _put)
-ERRANDS = {"locks": Errand(2, _hold), "queues": Errand(3, _work)}
+PUT = CallSequence(1, _put)
+SEQUENCES = {"locks": CallSequence(2, _hold), "queues": CallSequence(3, _work)}
 """By the name of their workload."""

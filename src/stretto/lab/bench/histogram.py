@@ -27,7 +27,7 @@ LARGEST_NS = (1 << _LARGEST_BITS) - 1
 
 
 class Histogram:
-    """How often each latency was recorded. `greatest_ns`: the exact maximum."""
+    """The number of latencies in each bucket. `greatest_ns`: the exact maximum."""
 
     def __init__(self) -> None:
         self.greatest_ns = 0

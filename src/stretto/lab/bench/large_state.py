@@ -1,4 +1,4 @@
-"""What a large state costs: pauses while checkpoints are taken, memory, and the return of a replica that has lost its state.
+"""The costs of a large state: checkpoint pauses, memory, and the recovery of a replica that has lost its state.
 
 A cluster gets a map of the size that is asked for. Then it is measured twice under a modest open loop of puts to random items:
 first undisturbed, while checkpoints are taken; then while a follower is killed and fetches the whole state again.
@@ -45,7 +45,7 @@ FIGURES = {
     "longest_call_in_recovery_ms": 1,
     "view_changes": 0,
 }
-"""What a person wants to see, with the number of digits after the point."""
+"""The figures to display, with their number of decimals."""
 
 RATE_OPS_S = 2_000.0
 """The load, if none is asked for: the replicas are not busy."""
@@ -54,10 +54,10 @@ _FILLING_CALLS = 10_000
 """The number of calls by which the state grows, about: fewer than there are before the first checkpoint, so that this has all of it."""
 
 _CALLS = 64
-"""How many calls are outstanding while the state grows."""
+"""The number of outstanding calls while the state is filled."""
 
 _ITEM_BYTES = 300
-"""About what an item takes in a replica, besides its value."""
+"""The approximate memory overhead of an item in a replica."""
 
 _SHARE_OF_MEMORY = 0.8
 _DRAWN_OPERATIONS = 65_536
@@ -65,7 +65,7 @@ _MIN_RECOVERY_SECONDS = 20.0
 """For how long a recovery is measured at least, half of it after the kill: a new process needs a while to begin."""
 
 _RECOVERED_ITEMS_A_SECOND, _RECOVERED_BYTES_A_SECOND = 30_000, 5_000_000
-"""So slowly may a replica fetch the state, and still be back before the measurement ends."""
+"""The slowest state transfer that still finishes within the measurement."""
 
 
 _CODEC = ServiceCodec(LargeMap)
@@ -84,13 +84,13 @@ class _Puts(Plan):
 
 
 def check_size(items: int, value_bytes: int, config: ClusterConfig) -> None:
-    """Raise ConfigurationError if this machine has no room for replicas with such a state."""
+    """Raise ConfigurationError if this machine has too little memory for replicas with such a state."""
     needed = (config.n + 1) * items * (_ITEM_BYTES + value_bytes)
     available = os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     if needed > _SHARE_OF_MEMORY * available:
-        most = int(_SHARE_OF_MEMORY * available / (config.n + 1) / (_ITEM_BYTES + value_bytes))
+        max_items = int(_SHARE_OF_MEMORY * available / (config.n + 1) / (_ITEM_BYTES + value_bytes))
         reason = f"{items:,} items with values of {value_bytes} bytes take about {needed / 1e9:.1f} GB in {config.n} replicas, and "
-        raise ConfigurationError(reason + f"{available / 1e9:.1f} GB are free; at most {most:,} fit", key="--items")
+        raise ConfigurationError(reason + f"{available / 1e9:.1f} GB are free; at most {max_items:,} fit", key="--items")
 
 
 def measure_state(items: int, value_bytes: int, plan: Plan, config: ClusterConfig, progress: Progress) -> Figures:
@@ -146,16 +146,16 @@ async def _fill(config: ClusterConfig, items: int, value_bytes: int, progress: P
     """Fill the map. Then go on with calls that change nothing, until no log has an entry of that any more."""
     loop = asyncio.get_running_loop()
     host = ClientHost(protocol_for(config), config, loop)
-    room = asyncio.Semaphore(_CALLS)
+    permits = asyncio.Semaphore(_CALLS)
     failed: Future[None] = loop.create_future()
 
     def done(outcome: bytes | StrettoError) -> None:
-        room.release()
+        permits.release()
         if isinstance(outcome, StrettoError) and not failed.done():
             failed.set_exception(outcome)
 
     async def fill(first: int, count: int) -> None:
-        await room.acquire()
+        await permits.acquire()
         if failed.done():
             failed.result()
         host.call(_CODEC.encode("put", (first, count, value_bytes)), done)

@@ -26,14 +26,14 @@ from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 
 WARM_UP_ROUNDS = 500
 ROUNDS = 5_000
-_PATIENCE_S = 1.0
+_TIMEOUT_S = 1.0
 _LONGEST_IDLE_S = 30.0
 _NUMBER_BYTES = 8
 _DEADLINE_S = 60.0
 
 
 def latency_floor_us(config: ClusterConfig, operation: bytes) -> float:
-    """The median time from one multicast to the last of the answers of `config.n` blocking processes, in microseconds.
+    """The median time from one multicast to the last of the replies of `config.n` blocking processes, in microseconds.
 
     The processes use the sockets of `config`, so the cluster must not run yet. Datagrams are as long as those of `operation`. Raises
     LoadFailure if a process does not start or does not finish.
@@ -71,7 +71,7 @@ def _expect(pipe: Connection, what: str) -> Any:
 
 
 def _echo(pipe: Connection, config: ClusterConfig, index: int, reply_bytes: int) -> None:
-    """Answer each datagram to the group."""
+    """Reply to each datagram sent to the group."""
     sockets = open_member_sockets(config, index)
     listening = sockets.group or sockets.datagrams
     listening.settimeout(_LONGEST_IDLE_S)  # so the process ends by itself if its parent has died
@@ -84,9 +84,9 @@ def _echo(pipe: Connection, config: ClusterConfig, index: int, reply_bytes: int)
 
 
 def _probe(pipe: Connection, config: ClusterConfig, request_bytes: int) -> None:
-    """Measure rounds of one multicast and all answers to it. A round in which a datagram is lost does not count."""
+    """Measure rounds of one multicast and all replies to it. A round in which a datagram is lost does not count."""
     sock = open_client_sockets(config).datagrams
-    sock.settimeout(_PATIENCE_S)
+    sock.settimeout(_TIMEOUT_S)
     group = config.multicast
     to = [(group.group, group.port)] if group else [endpoint_of(member_endpoint(config, index)) for index in range(config.n)]
     filler = bytes(max(0, request_bytes - _NUMBER_BYTES))
@@ -134,7 +134,7 @@ class _Wire(IdlePort):
 
 
 def datagram_sizes(config: ClusterConfig, operation: bytes) -> tuple[int, int]:
-    """The bytes of the datagrams that carry one request of `operation`, and one answer to it. Counters in them are still small."""
+    """The bytes of the datagrams that carry one request of `operation`, and one reply to it. Counters in them are still small."""
     definition = protocol_for(config)
     make_machine = service(config.service)
     sent: deque[tuple[Address, Address, Message | str]] = deque()

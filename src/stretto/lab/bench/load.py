@@ -1,7 +1,7 @@
 """The load that one client process makes.
 
-Closed loop: each session makes one call at a time, and the next one as soon as it has ended. A slow cluster therefore gets fewer requests,
-and the latencies do not show the requests that were not sent in the meantime (Gil Tene calls this coordinated omission).
+Closed loop: each session makes one call at a time, and the next one as soon as it has completed. A slow cluster therefore gets fewer
+requests, and the latencies do not show the requests that were not sent in the meantime (Gil Tene calls this coordinated omission).
 
 Open loop: operations are due at times that do not depend on the cluster. An operation waits if no session is free. Its latency counts from
 the time when it was due, so it includes the wait for a session, and the delay of a client process that is itself late (Schroeder, Wierman,
@@ -55,7 +55,7 @@ class Load(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Release what the load holds. Its host is closed next."""
+        """Release the load's resources. Its host is closed next."""
 
     def _open(self) -> None:
         self._call(b"", self._on_first)
@@ -88,7 +88,7 @@ class ClosedLoops(Load):
         return monotonic_ns() - min(session.started_ns for session in self._sessions)
 
     def close(self) -> None:
-        """See `Load`. There is nothing to release."""
+        """There is nothing to release."""
 
 
 class _ClosedLoop:
@@ -111,7 +111,7 @@ class _ClosedLoop:
         self._call(next(self._operations), self._on_return)
 
     def returned(self, outcome: bytes | StrettoError) -> None:
-        """Record how a call ended, and make the next."""
+        """Record how a call completed, and make the next."""
         now_ns = monotonic_ns()
         if isinstance(outcome, bytes):
             self._record_end(now_ns)
@@ -167,7 +167,7 @@ class OpenLoop(Load):
             self._alarm.set(self._next_due_ns)
 
     def ended(self, server: _Server, outcome: bytes | StrettoError) -> None:
-        """Record how a call ended. Its session takes the next operation that waits."""
+        """Record how a call completed. Its session takes the next operation that waits."""
         now_ns = monotonic_ns()
         recording = self.recording
         if isinstance(outcome, bytes):

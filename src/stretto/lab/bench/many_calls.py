@@ -42,12 +42,12 @@ def compare(sides: tuple[Side, Side], pairs: int, progress: Progress, profile: P
     `profile`: a directory for the samples of further windows. Each row then has `parts`: where the first side's processor time goes.
     """
     rows = {}
-    for place, (name, row) in enumerate(ROWS.items()):
+    for index, (name, row) in enumerate(ROWS.items()):
 
-        def of_row(what: str, done: float | None, name: str = name, place: int = place) -> None:
-            progress(f"{name}: {what}", (place + (done or 0)) / len(ROWS))
+        def of_row(what: str, done: float | None, name: str = name, index: int = index) -> None:
+            progress(f"{name}: {what}", (index + (done or 0)) / len(ROWS))
 
-        rows[name] = _measure(name, row, sides, pairs, of_row, None if profile is None else profile / f"{place}.perf")
+        rows[name] = _measure(name, row, sides, pairs, of_row, None if profile is None else profile / f"{index}.perf")
     return {"calls": CALLS, "pairs": pairs, "ahead": may_go_ahead(), "rows": rows, "measured_on": measured_on()}
 
 

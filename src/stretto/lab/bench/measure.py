@@ -54,9 +54,9 @@ class Kill:
 
 @dataclass(frozen=True)
 class Measurement:
-    """What was measured from `start_ns` to `end_ns`.
+    """The raw data recorded from `start_ns` to `end_ns`.
 
-    `before`, `after`: the metrics of the replicas, None for a replica that did not answer. `memory`: samples of the number of operations
+    `before`, `after`: the metrics of the replicas, None for a replica that did not reply. `memory`: samples of the number of operations
     that the cluster had committed, and the resident bytes of each replica.
     """
 
@@ -109,7 +109,7 @@ def measure(
 
 
 class _Watch:
-    """Watches that all processes live. Half-way, it kills and restarts a replica if the plan says so, or strikes the network."""
+    """Checks that all processes are alive. Half-way, it kills and restarts a replica if the plan says so, or injects a network fault."""
 
     def __init__(
         self, plan: Plan, config: ClusterConfig, cluster: LocalCluster | None, clients: Clients, network_fault: NetworkFault | None
@@ -125,13 +125,13 @@ class _Watch:
         self._network_fault = network_fault
 
     def next_event_ns(self, elapsed_ns: int) -> int:
-        """When `look` has something to do next, counted from the start."""
+        """The time of the next action of `look`, counted from the start."""
         if (self._plan.kill or self._network_fault) and elapsed_ns < self._kill_after_ns:
             return self._kill_after_ns
         return elapsed_ns + _POLL_NS if self._awaited() is not None else 1 << 62
 
     def look(self, elapsed_ns: int) -> None:
-        """Do what is due. Raises LoadFailure or ClusterFailure if a process died that was not killed here."""
+        """Run the actions that are due. Raises LoadFailure or ClusterFailure if a process died that was not killed here."""
         self._clients.check()
         if self._plan.memory and elapsed_ns >= self._next_memory_ns:
             self._look_at_memory()
@@ -200,7 +200,7 @@ class _Watch:
         cluster.pid_files[address].signal(signal.Signals[f"SIG{self._plan.signal.upper()}"])
 
     def _restart(self, cluster: LocalCluster, address: int) -> int:
-        """Wait until a process has ended, and start it again. Returns when it was started."""
+        """Wait until a process has exited, and restart it. Returns the time of the restart."""
         cluster.pid_files[address].wait(_END_SECONDS)
         restarted_ns = time.monotonic_ns()
         cluster.restart(address)
@@ -216,7 +216,7 @@ class _Watch:
 def own_cluster(
     config: ClusterConfig, progress: Progress, prefix: Callable[[int], Sequence[str]] = lambda address: ()
 ) -> Iterator[LocalCluster]:
-    """Start all members of `config` on this machine, and end them on leaving the context. `prefix`: see `LocalCluster`."""
+    """Start all members of `config` on this machine, and stop them on leaving the context. `prefix`: see `LocalCluster`."""
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         cluster = LocalCluster.create(Path(directory), config, prefix)
         progress("starting replicas", None)
@@ -254,7 +254,7 @@ def _processes(metrics: list[Metrics | None], clients: Clients) -> dict[str, int
 
 
 def leader_of(metrics: list[Metrics | None]) -> int | None:
-    """The leader according to the replica in the highest view; None if no replica answered."""
+    """The leader according to the replica in the highest view; None if no replica replied."""
     known = [one for one in metrics if one is not None]
     return int(max(known, key=lambda one: int(one["view"]))["leader"]) if known else None
 

@@ -1,4 +1,4 @@
-"""What the transactions of well-known benchmarks read and write, with keys of which some are wanted more often than others.
+"""The read and write sets of well-known transaction benchmarks, with skewed key popularity.
 
 - `retwis`, a small Twitter, in the mix of the studies of TAPIR and its successors: 5% new users, 15% who follow another, 30% posts, and 50%
   timelines, which only read;
@@ -101,4 +101,4 @@ MIXES: dict[str, Callable[[Random, Zipf], Work]] = {
     "ycsb-f": _single(changes=0.5),
     "tpcb": _tpcb,
 }
-"""What draws the next transaction, by the name of the benchmark."""
+"""The transaction generator of each benchmark, by name."""

@@ -35,7 +35,7 @@ def sweep(settings: Iterable[Setting], workers: int, dask: str | None = None) ->
     """All runs, in the order of their settings, each as soon as it and all before it are done.
 
     They run on `workers` local processes (1: in this process), or on the Dask cluster whose scheduler is at the address `dask`. Raises
-    StrettoError if the extra `dask` is not installed, or if no scheduler answers.
+    StrettoError if the extra `dask` is not installed, or if the scheduler is unreachable.
     """
     return work_off(timed, settings, workers, dask)
 

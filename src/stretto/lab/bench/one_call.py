@@ -32,7 +32,7 @@ Windows = list[dict[str, float]]
 def _echo(stack: ExitStack) -> Variant:
     [port] = free_ports("127.0.0.1", 1)
     where = f"{_GROUP}:{port}:{_MEMBERS}"
-    members = [stack.enter_context(running([sys.executable, "-P", caller.__file__, "answer", where])) for _ in range(_MEMBERS)]
+    members = [stack.enter_context(running([sys.executable, "-P", caller.__file__, "serve_echo", where])) for _ in range(_MEMBERS)]
     for member in members:
         wait_until_ready("bare echo", member)
     return calling(stack, "bare echo", "echo", where, [member.pid for member in members])
@@ -64,8 +64,8 @@ def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile
         calm = Calm(stack) if may_go_ahead() else None
         progress("starting what is compared", 0)
         variants = [_echo(stack), *([_redis(stack)] if has_redis() else [])]
-        for place, (name, side) in enumerate(sides.items()):
-            variants += _store(stack, name, side, awaits=place == 0)
+        for index, (name, side) in enumerate(sides.items()):
+            variants += _store(stack, name, side, awaits=index == 0)
         processes = [process for variant in variants for process in variant.processes]
         taken: dict[str, Windows] = {variant.name: [] for variant in variants}
         for number in range(-_WARM_UP, windows):
@@ -75,10 +75,10 @@ def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile
                     taken[variant.name].append(_window(variant, calm))
         figures = _figures({name: all_windows[_WARM_UP:] for name, all_windows in taken.items()})
         if profile is not None:
-            for place, variant in enumerate(variants):
-                progress(f"sampling {variant.name}", place / len(variants))
+            for index, variant in enumerate(variants):
+                progress(f"sampling {variant.name}", index / len(variants))
                 own = figures[variant.name]
-                own["parts"] = variant.parts(partial(_window, variant, calm), windows, profile / f"{place}.perf", own)
+                own["parts"] = variant.parts(partial(_window, variant, calm), windows, profile / f"{index}.perf", own)
     return {"calls": CALLS, "windows": windows, "ahead": calm is not None, "variants": figures, "measured_on": measured_on()}
 
 
@@ -92,8 +92,8 @@ def _figures(taken: Mapping[str, Windows]) -> dict[str, dict[str, Any]]:
     figures: dict[str, dict[str, Any]] = {}
     for variant, windows in taken.items():
         ratios = {
-            former: median(mine["p50_us"] / theirs["p50_us"] for mine, theirs in zip(windows, taken[former], strict=True))
-            for former in figures
+            earlier: median(mine["p50_us"] / theirs["p50_us"] for mine, theirs in zip(windows, taken[earlier], strict=True))
+            for earlier in figures
         }
         figures[variant] = {name: median(window[name] for window in windows) for name in windows[0]} | {"ratio_to": ratios}
     return figures

@@ -1,4 +1,4 @@
-"""What is measured, as data."""
+"""The parameters of a measurement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from stretto.core.errors import ConfigurationError
 NULL, QUERY, KV = "null", "query", "kv"
 _NULL_MACHINE = "stretto.core.state_machine:NullMachine"
 SERVICES = {NULL: _NULL_MACHINE, QUERY: _NULL_MACHINE, KV: "stretto.apps.kv:KeyValueStore"}
-"""The kinds of operations of a load, and the service that executes each. A query is a null operation without a place in the log."""
+"""The kinds of operations of a load, and the service that executes each. A query is a null operation that is not logged."""
 
 GREATEST_RATE = 1_000_000.0
 _DRAWN_GAPS = 4_096

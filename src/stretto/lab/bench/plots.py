@@ -94,8 +94,8 @@ def plot_designs(file: Path, rows: Sequence[dict[str, Any]], title: str) -> None
     for axes, (label, value) in zip(figure.subplots(1, len(panels)), panels, strict=True):
         for number, protocol in enumerate(protocols):
             mine = [row for row in rows if row["protocol"] == protocol]
-            places = [designs.index(row["design"]) + (number - (len(protocols) - 1) / 2) * width for row in mine]
-            axes.bar(places, [value(row) for row in mine], width, label=protocol)
+            positions = [designs.index(row["design"]) + (number - (len(protocols) - 1) / 2) * width for row in mine]
+            axes.bar(positions, [value(row) for row in mine], width, label=protocol)
         axes.set_xticks(range(len(designs)), [design.replace("_", "-\n") for design in designs])
         axes.set_ylabel(label)
         axes.spines[["top", "right"]].set_visible(False)
@@ -104,7 +104,7 @@ def plot_designs(file: Path, rows: Sequence[dict[str, Any]], title: str) -> None
 
 
 def plot_states(file: Path, rows: Sequence[dict[str, Any]]) -> None:
-    """What states of several sizes cost: pauses, memory, and the recovery of a replica; see `stretto.lab.bench.large_state`.
+    """Plot the costs of states of several sizes: pauses, memory, and the recovery of a replica; see `stretto.lab.bench.large_state`.
 
     Raises ConfigurationError if the file cannot be written.
     """

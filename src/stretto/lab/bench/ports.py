@@ -11,7 +11,7 @@ from stretto.core.node import Address, Message
 
 
 class IdlePort:
-    """A port on which no timer fires, no time passes and nothing is kept. A subclass says what is done with messages that are sent."""
+    """A port on which no timer fires, no time passes and nothing is kept. A subclass handles outgoing messages."""
 
     address: Address = 0
     now_ns = boot_ns = 0
@@ -56,4 +56,4 @@ class IdlePort:
         raise AssertionError(reason)
 
     def report(self, event: str, **details: Any) -> None:
-        """Told to nobody."""
+        """Discard the event."""

@@ -1,4 +1,4 @@
-"""Where replicas and clients spend their processor time, as flame graphs. py-spy looks at their stacks from outside while they work."""
+"""CPU flame graphs of replicas and clients, sampled by py-spy."""
 
 from __future__ import annotations
 

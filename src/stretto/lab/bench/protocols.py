@@ -25,12 +25,12 @@ def measure_protocols(
         limit = protocol(name).max_replicas
         config = own_config(plan, name, min(replicas, limit or replicas), multicast=multicast)
         try:
-            yield _row(run(plan, config, partial(_tell, progress, name)))
+            yield _row(run(plan, config, partial(_show_progress, progress, name)))
         except StrettoError as error:
             yield {"protocol": name, "replicas": config.n, "error": str(error)}
 
 
-def _tell(progress: Progress, name: str, what: str, done: float | None) -> None:
+def _show_progress(progress: Progress, name: str, what: str, done: float | None) -> None:
     progress(f"{name}: {what}", done)
 
 

@@ -1,4 +1,4 @@
-"""What a client process records of its operations, in memory that does not grow with their number.
+"""A client process's record of its operations, in memory that does not grow with their number.
 
 When an operation ends, the load only appends two numbers to arrays. Many times a second these are counted together: latencies in
 histograms, end times in a timeline.
@@ -21,7 +21,7 @@ _NEVER_NS = (1 << 63) - 1
 
 
 class Timeline:
-    """When operations ended: how many in each second, and the first and the last in each millisecond (slot).
+    """Completion times of operations: their number in each second, and the first and the last in each millisecond (slot).
 
     A gap of more than a millisecond lies between the last end in one slot and the first in a later one, so its length is exact, also
     after the timelines of several processes were added. A timeline takes 16 bytes for each millisecond.
@@ -62,10 +62,10 @@ class Timeline:
 
 @dataclass
 class Recorded:
-    """The counts of the operations that ended in the measured time.
+    """The counts of the operations that completed in the measured time.
 
-    `before`, `after`: latencies of those that ended before the split, and at it or later; without a split, all are in `before`. `waits`: in
-    an open loop, how long each operation was due before it was sent. `failures`: the number of calls that failed, by error.
+    `before`, `after`: latencies of those that completed before the split, and at it or later; without a split, all are in `before`.
+    `waits`: in an open loop, how long each operation was due before it was sent. `failures`: the number of calls that failed, by error.
     """
 
     timeline: Timeline
@@ -84,10 +84,10 @@ class Recorded:
 
 
 class Recording:
-    """Takes operations as they end. All times are nanoseconds of the machine's monotonic clock.
+    """Records operations as they complete. All times are nanoseconds of the machine's monotonic clock.
 
-    The load appends to `ended_ns` and `latency_ns`, and in an open loop to `wait_ns`, in the order in which operations end. What ends
-    before `measure` is called is discarded.
+    The load appends to `ended_ns` and `latency_ns`, and in an open loop to `wait_ns`, in the order in which operations complete. Those that
+    complete before `measure` is called are discarded.
     """
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class Recording:
         self.recorded = Recorded(Timeline(start_ns, end_ns))
 
     def split(self, at_ns: int) -> None:
-        """Count separately the latencies of operations that ended at that time or later, as far as they are not counted yet."""
+        """Count separately the latencies of operations that completed at that time or later, as far as they are not counted yet."""
         self._split_ns = at_ns
 
     def fail(self, now_ns: int, error: StrettoError) -> None:
@@ -111,7 +111,7 @@ class Recording:
             self.recorded.failures[type(error).__name__] += 1
 
     def count(self, before_ns: int = _NEVER_NS) -> None:
-        """Count the operations in the arrays that ended before that time."""
+        """Count the operations in the arrays that completed before that time."""
         ended_ns = _array(self.ended_ns)
         number = int(np.searchsorted(ended_ns, before_ns))
         ended_ns = ended_ns[:number]

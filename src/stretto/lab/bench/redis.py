@@ -1,4 +1,4 @@
-"""What a Redis on a cluster costs, next to a real Redis on the same machine: its speed, by redis-benchmark, and its memory."""
+"""Replicated Redis compared with a real Redis on the same machine: speed, by redis-benchmark, and memory."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ _HOST = "127.0.0.1"
 _START_SECONDS, _END_SECONDS = 30.0, 10.0
 _DIRECT_CALLS = 500
 _PIPELINE = 100
-"""How many commands fill the store at once."""
+"""The pipeline depth while the store is filled."""
 
 LOADS: Final[dict[str, tuple[Sequence[str], int]]] = {
     "50 clients, 16 commands at once": (("-c", "50", "-P", "16"), 1),
     "50 clients": (("-c", "50"), 5),
     "1 client": (("-c", "1"), 50),
 }
-"""Options of redis-benchmark, by what they mean, and by how much fewer commands are enough."""
+"""For each named load, the options of redis-benchmark and the divisor of the number of commands."""
 
 COMMANDS: Final = (
     "PING_MBULK",
@@ -64,7 +64,7 @@ COMMANDS: Final = (
 
 
 def kinds(elements: int) -> dict[str, Callable[[int], str]]:
-    """What memory is measured with: commands that each make a key of a number. Each collection has `elements` short items."""
+    """For the memory measurement, the command that creates a numbered key of each kind. Each collection has `elements` short items."""
 
     def values(key: int) -> list[str]:
         return [f"value{key + part:06}" for part in range(elements)]
@@ -83,7 +83,7 @@ def kinds(elements: int) -> dict[str, Callable[[int], str]]:
 
 
 class Server(NamedTuple):
-    """Where Redis clients connect, and the processes behind it, by what they are."""
+    """A Redis port, and the IDs of the processes behind it, by role."""
 
     port: int
     processes: Mapping[str, Sequence[int]]
@@ -169,7 +169,7 @@ def gateway_of(cluster: LocalCluster) -> Iterator[Server]:
 
 @contextmanager
 def real_redis(*, is_durable: bool = True) -> Iterator[Server]:
-    """A Redis, until the end of the block. `is_durable`: it has written each command to its disk before it answers."""
+    """A Redis, until the end of the block. `is_durable`: it has written each command to its disk before it replies."""
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         [port] = free_ports(_HOST, 1)
         durable = ("--appendonly", "yes" if is_durable else "no", "--appendfsync", "always", "--save", "")
@@ -182,7 +182,7 @@ def _process(command: Sequence[str], port: int) -> Iterator[int]:
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + _START_SECONDS
-        while not _answers_ping(port):
+        while not _replies_to_ping(port):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise StrettoError(f"{' '.join(command[:4])} did not start")
             time.sleep(0.05)
@@ -196,7 +196,7 @@ def _process(command: Sequence[str], port: int) -> Iterator[int]:
             process.wait()
 
 
-def _answers_ping(port: int) -> bool:
+def _replies_to_ping(port: int) -> bool:
     try:
         with socket.create_connection((_HOST, port), _START_SECONDS) as connection, connection.makefile("rb") as replies:
             connection.sendall(b"PING\r\n")
@@ -224,7 +224,7 @@ def speed(server: Server, load: str, command: str, requests: int) -> dict[str, f
 
 
 def observed(server: Server, command: Sequence[str]) -> tuple[str, dict[str, float]]:
-    """What a program prints, and the processor time that each kind of process takes meanwhile, in microseconds. Raises StrettoError."""
+    """Run a program. Returns its output, and the CPU microseconds that each kind of process used meanwhile. Raises StrettoError."""
     before = {kind: _cpu_us(pids) for kind, pids in server.processes.items()}
     output = _output(command)
     return output, {kind: _cpu_us(pids) - before[kind] for kind, pids in server.processes.items()}
@@ -250,7 +250,7 @@ def _cpu_us(pids: Sequence[int]) -> float:
 
 
 def direct_ms(config: ClusterConfig) -> float:
-    """How long a SET takes without a gateway, as the median, in milliseconds."""
+    """The median latency of a SET without a gateway, in milliseconds."""
     operation = encode(("run", [(0, 2, [(b"SET", b"key", b"xxx")])]))
     times = []
     with connect(config) as cluster:

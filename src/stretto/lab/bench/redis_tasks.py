@@ -1,4 +1,4 @@
-"""Single requests that are heavy, on a Redis: scripts of a job queue, a search among places, a large hash, a first look at all keys."""
+"""Expensive single Redis requests: job queue scripts, a geospatial search, a large hash, and a first scan of all keys."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _ARGUMENTS = b"\x92\xa4mail\x81\xa2to\xa3ann"
 
 
 class _Client:
-    """A connection. Raises StrettoError if an answer is an error."""
+    """A connection. Raises StrettoError if a reply is an error."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), 300)
@@ -60,7 +60,7 @@ class _Client:
         return found
 
     def milliseconds(self, *commands: Sequence[Any], times: int = _TIMES) -> float:
-        """How long commands take, one after the other, as the median."""
+        """The median latency of these commands, sent one at a time."""
         spent = []
         for _ in range(times):
             began = time.perf_counter()
@@ -79,7 +79,7 @@ class _Client:
 
 
 def tasks(port: int, elements: int) -> Iterator[tuple[str, float]]:
-    """What each task is, and how many milliseconds it takes. The server is emptied first.
+    """Yield each task's description and its duration in milliseconds. The server is emptied first.
 
     `elements`: how many fields the first hash has. The second has twice as many, and the database 10/3 as many keys.
     """
@@ -91,12 +91,12 @@ def tasks(port: int, elements: int) -> Iterator[tuple[str, float]]:
         finish = ("EVAL", _FINISH, 4, "waiting", "active", "job:", "done", 1)
         yield "a job: two scripts", client.milliseconds(*(add, finish) * _JOBS) / _JOBS
 
-        places = min(elements, 20_000)
-        for first in range(0, places, _TOGETHER):
+        locations = min(elements, 20_000)
+        for first in range(0, locations, _TOGETHER):
             named = ((random.uniform(6, 15), random.uniform(47, 55), f"shop-{number}") for number in range(first, first + _TOGETHER))
-            client.ask([("GEOADD", "shops", *(word for place in named for word in place))])
+            client.ask([("GEOADD", "shops", *(word for location in named for word in location))])
         search = ("GEOSEARCH", "shops", "FROMLONLAT", 13.4, 52.5, "BYRADIUS", 500, "km", "ASC", "COUNT", 10)
-        yield f"the ten nearest of {places:,} places", client.milliseconds(search)
+        yield f"the ten nearest of {locations:,} places", client.milliseconds(search)
 
         for fields in (range(elements), range(elements, 2 * elements)):
             client.fill(("HSET", "hash"), "field", fields)
@@ -110,6 +110,6 @@ def tasks(port: int, elements: int) -> Iterator[tuple[str, float]]:
 
 
 def reported_bytes(port: int) -> int:
-    """The memory that INFO tells."""
+    """The memory usage that INFO reports."""
     with closing(_Client(port)) as client:
         return int(client.ask([("INFO", "memory")])[0].partition(b"used_memory:")[2].split()[0])

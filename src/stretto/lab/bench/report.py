@@ -128,7 +128,7 @@ def _conditions(plan: Plan, config: ClusterConfig) -> Figures:
 
 
 def _work(replicas: Sequence[_Rates], clients: Sequence[_Rates], operations: int) -> Figures:
-    """What processes did for one operation: processor time, disk writes, datagrams; and their longest interruptions."""
+    """The processes' CPU time, disk writes and datagrams per operation, and their longest pauses."""
 
     def per_operation(amount: float | None) -> float | None:
         return None if amount is None or not operations else amount / operations
@@ -146,13 +146,13 @@ def _work(replicas: Sequence[_Rates], clients: Sequence[_Rates], operations: int
 
 
 def _events(replicas: Sequence[_Rates], clients: Sequence[_Rates], seconds: float) -> Figures:
-    """How often the protocol left its normal case."""
-    reconciliations = _most(replicas, "reconciliations")
+    """Counts of the protocol's departures from its normal case."""
+    reconciliations = _max_increase(replicas, "reconciliations")
     return {
-        "view_changes": _most(replicas, "view_changes"),
+        "view_changes": _max_increase(replicas, "view_changes"),
         "reconciliations": reconciliations,
         "reconciliations_per_s": reconciliations / seconds,
-        "repairs": _most(replicas, "repairs"),
+        "repairs": _max_increase(replicas, "repairs"),
         "rolled_back_operations": round(_total(replica.amount("rolled_back_operations") for replica in replicas) or 0),
         "retransmissions": round(_total(client.amount("retransmissions") for client in clients) or 0),
     }
@@ -181,9 +181,9 @@ def _memory(samples: list[tuple[int, list[int | None]]]) -> list[Figures]:
 def _after_kill(kill: Kill, recorded: Recorded, seen: Measurement) -> Figures:
     """The figures of the time after a kill.
 
-    `gap_ms`: the longest time without results that ended after the kill. `back_in_service_ms`: the time from the start of the new process
-    of the replica until it serves; None if it was not restarted or did not serve again. Throughput and latency are those of the operations
-    that ended after the kill.
+    `gap_ms`: the longest time without results that completed after the kill. `back_in_service_ms`: the time from the start of the new
+    process of the replica until it serves; None if it was not restarted or did not serve again. Throughput and latency are those of the
+    operations that completed after the kill.
     """
     resumed_ns, gap_ns = recorded.timeline.longest_gap(kill.at_ns)
     return {
@@ -199,9 +199,9 @@ def _after_kill(kill: Kill, recorded: Recorded, seen: Measurement) -> Figures:
 
 
 class _Rates:
-    """What one process did in the measured time, from its metrics before and after.
+    """One process's activity in the measured time, from its metrics before and after.
 
-    All amounts are unknown if the process did not answer both times, or was restarted in between.
+    All amounts are unknown if the process did not reply both times, or was restarted in between.
     """
 
     def __init__(self, before: Metrics | None, after: Metrics | None, seconds: float) -> None:
@@ -229,7 +229,7 @@ class _Rates:
         return Counter(self.after.get("ignored_messages", {})) - Counter(self.before.get("ignored_messages", {}))
 
 
-def _most(replicas: Sequence[_Rates], name: str) -> int:
+def _max_increase(replicas: Sequence[_Rates], name: str) -> int:
     """An event of the group is counted by each replica that takes part in it, so the greatest count is taken."""
     return max(replica.increase(name) for replica in replicas)
 

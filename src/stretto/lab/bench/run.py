@@ -55,7 +55,7 @@ def run(
     with_floor: bool = False,
     profile: Path | None = None,
 ) -> Figures:
-    """Measure once. `is_own`: start the cluster of `config` for the measurement and end it; otherwise it runs already.
+    """Measure once. `is_own`: start the cluster of `config` for the measurement and stop it; otherwise it runs already.
 
     `with_floor`: first measure the latency floor, see `latency_floor_us`. `profile`: a directory for flame graphs of all
     processes. Raises StrettoError if a replica or client process fails.

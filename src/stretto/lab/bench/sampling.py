@@ -1,4 +1,4 @@
-"""Where processes spend their processor time, the kernel and libraries included. Linux's perf takes the samples."""
+"""CPU profiles of processes, including the kernel and libraries, sampled by Linux's perf."""
 
 from __future__ import annotations
 

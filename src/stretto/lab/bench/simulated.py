@@ -26,7 +26,7 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 
 _SLICE_NS = 1_000_000
-"""How often it is checked whether a part has ended."""
+"""The interval between checks whether a phase is over."""
 
 _EVENTS_A_SLICE = 10_000_000
 _MAX_SESSIONS = 1_024
@@ -45,14 +45,14 @@ def one_machine_each(spec: SimulationSpec) -> SimulationSpec:
     return msgspec.structs.replace(spec, clients=spec.sessions)
 
 
-def saturate(measure: Callable[[int], Figures], most_sessions: int = _MAX_SESSIONS) -> Iterator[Figures]:
+def saturate(measure: Callable[[int], Figures], max_sessions: int = _MAX_SESSIONS) -> Iterator[Figures]:
     """The figures of `measure(sessions)` with 1, 2, 4, ... sessions, until doubling the sessions twice in a row gains less than 3%.
 
     The first have the latency at low load. Those with the greatest `throughput_ops_s` show the maximum throughput: closed loops cannot
     overload a cluster, so more sessions are tried until throughput no longer grows.
     """
     best, in_vain, sessions = 0.0, 0, 1
-    while sessions <= most_sessions and in_vain < 2:
+    while sessions <= max_sessions and in_vain < 2:
         figures = measure(sessions)
         yield figures
         in_vain = 0 if figures["throughput_ops_s"] > best * _WORTHWHILE else in_vain + 1
@@ -98,19 +98,19 @@ def measure_simulated(
     """Let `spec.operations` complete after `warm_up` others. Returns a flat object of figures, the same for the same arguments.
 
     `warm_up`: by default a fifth of the operations, and at least three for each session. If the operations take more than `spec.fault_ns`
-    of virtual time, the measured part ends then; faults of the specification strike all the time. `checks`: observe every step, which
+    of virtual time, the measured part ends then; faults of the specification are injected throughout. `checks`: observe every step, which
     takes four times as long, and raises Violation.
 
     Figures, where `leader` is the replica that leads at the end and `follower` the mean of the others (None if there is none):
 
-    - `throughput_ops_s`, `latency_us`: of the operations that ended in the measured part, which took `virtual_seconds`;
+    - `throughput_ops_s`, `latency_us`: of the operations that completed in the measured part, which took `virtual_seconds`;
     - `messages_per_op`, `datagrams_per_op`: received and sent; a multicast counts once where it is sent; `bursts_per_op`: how often a
       machine began to work;
     - `fast_path_share`: of the requests that a leader with two paths has appended, those that it did not have to send to followers itself;
     - `cpu_us_per_op`: the time that machines were charged; `utilisation`: the part of the time that a machine worked; `client` is that
       of the busiest client.
 
-    Raises ConfigurationError if the specification is invalid, Stalled if no operation ended in the measured part.
+    Raises ConfigurationError if the specification is invalid, Stalled if no operation completed in the measured part.
     """
     spec = msgspec.structs.replace(spec.validate(), checks=checks)
     simulation = Simulation(spec, protocol, machine, workload)
@@ -134,7 +134,7 @@ def _begin(simulation: Simulation) -> None:
 
 
 def _run_until(simulation: Simulation, completed: int) -> None:
-    """Let virtual time pass until `completed` operations have ended, or `fault_ns` has passed."""
+    """Let virtual time pass until `completed` operations have completed, or `fault_ns` has passed."""
     world, load = simulation.world, simulation.load
     until_ns = world.now_ns + simulation.spec.fault_ns
     while load.completed < completed and world.now_ns < until_ns:

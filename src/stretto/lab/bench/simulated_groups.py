@@ -1,6 +1,6 @@
 """Transactions over simulated groups. Each group is a simulated cluster, and all of them have one time.
 
-A session has a client machine in each group, since the machines of one cluster do not hear those of another. Its steps are those of every
+A session has a client machine in each group, since the machines of one cluster cannot reach those of another. Its steps are those of every
 client: `stretto.transactions.coordinator`.
 """
 
@@ -62,7 +62,7 @@ class _Groups:
         protocol, machine = catalog.protocol_for(spec.config()), catalog.service(_SERVICE)
         names = [f"group {number}" for number in range(groups)]
         self._clusters = {
-            name: Simulation(msgspec.structs.replace(spec, seed=spec.seed + place), protocol, machine) for place, name in enumerate(names)
+            name: Simulation(msgspec.structs.replace(spec, seed=spec.seed + index), protocol, machine) for index, name in enumerate(names)
         }
         self._worlds = [cluster.world for cluster in self._clusters.values()]
         self._spec = spec
@@ -107,26 +107,26 @@ class _Groups:
             self.latencies_ns.append(self.now_ns - began_ns)
 
     def run_until(self, transactions: int) -> None:
-        """Let time pass until this number of transactions has ended, or `fault_ns` has passed."""
+        """Let time pass until this number of transactions has completed, or `fault_ns` has passed."""
         until_ns = self.now_ns + self._spec.fault_ns
         while len(self.latencies_ns) < transactions and self.now_ns < until_ns:
             world = min(self._worlds, key=lambda world: world.next_ns)  # so that no group is ahead of a call from another
             self.now_ns = world.next_ns
             world.run(self.now_ns, _EVENTS)
 
-    def call(self, process: _Process, place: int, group: str, method: str, arguments: tuple[Any, ...]) -> None:
+    def call(self, process: _Process, index: int, group: str, method: str, arguments: tuple[Any, ...]) -> None:
         """Call a group from the machine that the session of a process has there."""
         cluster, operation = self._clusters[group], _codec.encode(method, arguments)
         machine = cluster.clients[process.session]
 
-        def answered(outcome: bytes | StrettoError) -> None:
+        def on_reply(outcome: bytes | StrettoError) -> None:
             try:
-                process.answered(place, outcome if isinstance(outcome, StrettoError) else _codec.decode(method, outcome))
+                process.on_reply(index, outcome if isinstance(outcome, StrettoError) else _codec.decode(method, outcome))
             except ApplicationError as error:
-                process.answered(place, error)
+                process.on_reply(index, error)
 
         def call(_first: Any, _second: Any) -> None:
-            machine.node.call(operation, answered, reads=_codec.reads(method))
+            machine.node.call(operation, on_reply, reads=_codec.reads(method))
 
         cluster.world.at(self.now_ns, machine.submit, call)
 
@@ -142,34 +142,34 @@ class _Process:
         self.session = session
         self._world = world
         self._steps = steps
-        self._answers: list[Any] = []
+        self._replies: list[Any] = []
         self._missing = 0
         self.go_on(None)
 
-    def go_on(self, answers: list[Any] | None) -> None:
+    def go_on(self, replies: list[Any] | None) -> None:
         """Take steps until they wait for something."""
         while True:
             try:
-                step = self._steps.send(answers)
+                step = self._steps.send(replies)
             except StopIteration:
                 return
-            answers = None
+            replies = None
             if isinstance(step, Pause):
                 self._world.after(step.seconds, self)
                 return
             if isinstance(step, Later):
                 _Process(self._world, self.session, step.steps)
             elif step:
-                self._answers, self._missing = [None] * len(step), len(step)
-                for place, ask in enumerate(step):
-                    self._world.call(self, place, ask.group, ask.method.__name__, ask.arguments)
+                self._replies, self._missing = [None] * len(step), len(step)
+                for index, ask in enumerate(step):
+                    self._world.call(self, index, ask.group, ask.method.__name__, ask.arguments)
                 return
             else:
-                answers = []
+                replies = []
 
-    def answered(self, place: int, answer: Any) -> None:
-        """One of the calls has ended."""
-        self._answers[place] = answer
+    def on_reply(self, index: int, reply: Any) -> None:
+        """One of the calls has completed."""
+        self._replies[index] = reply
         self._missing -= 1
         if not self._missing:
-            self.go_on(self._answers)
+            self.go_on(self._replies)

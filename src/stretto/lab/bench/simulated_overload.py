@@ -29,9 +29,9 @@ class OverloadResult:
     longest_stall_s: float
     """The longest time in which no call returned a result."""
     view_changes: int
-    """How often the leader changed under load."""
+    """The number of leader changes under load."""
     reconciliations: int
-    """How many views began under load, with the same leader or another."""
+    """The number of views that began under load, with the same leader or another."""
 
 
 def measure(

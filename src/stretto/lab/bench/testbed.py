@@ -62,16 +62,16 @@ def place_cluster(topology: Topology, protocol_name: str, replicas: int, client_
     return Placement(members, sequencers, clients, Group(drawn.address, members, (*sequencers, *clients, *members)))
 
 
-def config_at(places: Placement, names: testbed_plan.Plan, protocol_name: str, operation: str) -> ClusterConfig:
+def config_at(placement: Placement, names: testbed_plan.Plan, protocol_name: str, operation: str) -> ClusterConfig:
     """The configuration of a cluster on these hosts. Raises ConfigurationError if it is invalid."""
-    members = tuple(Member(names.address(host), _PORT) for host in places.members)
-    n = len(places.replicas)
+    members = tuple(Member(names.address(host), _PORT) for host in placement.members)
+    n = len(placement.replicas)
     config = ClusterConfig(
         members[:n],
         protocol=protocol_name,
         service=SERVICES[operation],
         sequencers=members[n:],
-        multicast=Multicast(places.group.address, _GROUP_PORT),
+        multicast=Multicast(placement.group.address, _GROUP_PORT),
         security="none",
     ).validate()
     check(config)
@@ -93,7 +93,7 @@ def busiest_root(topology: Topology, group: Group, design: Design) -> str:
 
 @dataclass(frozen=True)
 class Setting:
-    """What all measurements of a sweep share, besides the plan.
+    """The settings that all measurements of a sweep share, besides the plan.
 
     `background`: the load of other traffic on the links that `testbed.background` chooses, from 0 to below 1. `kill_root`: the root on most
     paths is stopped half-way, and started again at the end. `repeat`: how often each measurement is made, with consecutive seeds.
@@ -121,12 +121,12 @@ def sweep(
     for name, merge in designs:
         for protocol_name in protocols:
             row: Figures = {"design": name, "merge": Design(name, merge).merges, "protocol": protocol_name}
-            tell = partial(_tell, progress, f"{protocol_name} over {name}")
+            show = partial(_show_progress, progress, f"{protocol_name} over {name}")
             try:
                 runs = []
                 for number in range(setting.repeat):
                     of_run = replace(plan, seed=plan.seed + number)
-                    runs.append(measure_on(fabric, controller, of_run, setting, protocol_name, Design(name, merge, of_run.seed), tell))
+                    runs.append(measure_on(fabric, controller, of_run, setting, protocol_name, Design(name, merge, of_run.seed), show))
                 yield row | combined(runs)
             except StrettoError as error:
                 yield row | {"error": str(error)}
@@ -143,14 +143,14 @@ def measure_on(
 ) -> Figures:
     """One protocol over one design, once. Raises StrettoError if it cannot be measured."""
     names = fabric.plan
-    places = place_cluster(names.topology, protocol_name, setting.replicas, plan.client_processes, plan.seed)
-    config = config_at(places, names, protocol_name, plan.operation)
+    placement = place_cluster(names.topology, protocol_name, setting.replicas, plan.client_processes, plan.seed)
+    config = config_at(placement, names, protocol_name, plan.operation)
     plan.validate(config)
-    install(controller, design, places.group)
-    (card,) = topology_in_model(fabric).wires[places.clients[0]].values()
+    install(controller, design, placement.group)
+    (card,) = topology_in_model(fabric).wires[placement.clients[0]].values()
     traffic = Background(setting.background, "onoff", burst_rate_bps=card.rate_bps, seed=plan.seed)
-    congested = targets(names.topology, places.group, design) if traffic.load else ()
-    root = busiest_root(names.topology, places.group, design)
+    congested = targets(names.topology, placement.group, design) if traffic.load else ()
+    root = busiest_root(names.topology, placement.group, design)
 
     def kill() -> str:
         fabric.kill(root)
@@ -159,23 +159,23 @@ def measure_on(
     try:
         with (
             background(fabric, congested, traffic),
-            fabric.entered(places.clients[0]),
-            own_cluster(config, progress, lambda address: fabric.command(places.members[address])) as cluster,
+            fabric.entered(placement.clients[0]),
+            own_cluster(config, progress, lambda address: fabric.command(placement.members[address])) as cluster,
         ):
             seen = measure(
                 plan,
                 config,
                 cluster,
                 progress,
-                on_host=lambda process: fabric.entered(places.clients[process]),
+                on_host=lambda process: fabric.entered(placement.clients[process]),
                 network_fault=kill if setting.kill_root else None,
             )
     finally:
         if setting.kill_root:
             fabric.revive(root)
-    hosts = {"replicas": places.replicas, "sequencers": places.sequencers, "clients": places.clients}
+    hosts = {"replicas": placement.replicas, "sequencers": placement.sequencers, "clients": placement.clients}
     return figures_of(plan, config, seen) | {"background": setting.background, "hosts": hosts}
 
 
-def _tell(progress: Progress, which: str, what: str, done: float | None) -> None:
+def _show_progress(progress: Progress, which: str, what: str, done: float | None) -> None:
     progress(f"{which}: {what}", done)

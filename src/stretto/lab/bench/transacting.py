@@ -58,8 +58,8 @@ def measure_transactions(
                 clusters = {name: await opened.enter_async_context(connect(config)) for name, config in configs.items()}
                 store = await opened.enter_async_context(AsyncStore(clusters))
                 found = []
-                for place, exponent in enumerate(exponents):
-                    progress(f"{workload}, Zipf {exponent:g}", place / len(exponents))
+                for index, exponent in enumerate(exponents):
+                    progress(f"{workload}, Zipf {exponent:g}", index / len(exponents))
                     load = _Load(store, workload, Zipf(records, exponent), seed)
                     found.append({"workload": workload, "zipf": exponent} | await load.run(sessions, seconds, warm_up_s))
                 return found

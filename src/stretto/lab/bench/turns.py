@@ -1,4 +1,4 @@
-"""All replicas and a client in one process, by turns: the processor time that an operation costs each of them.
+"""`stretto bench --turns`: the CPU time per operation of each node, with all replicas and a client in one process.
 
 The nodes share one event loop and exchange real datagrams over the loopback interface, under a closed loop of calls. One works at a time,
 none waits for another process, and caches stay warm. So costs are lower than in a cluster of processes, and small changes show.
@@ -42,17 +42,17 @@ Iteration = Callable[[], None]
 """One loop iteration of a node. It is not imported, because older checkouts have it under another name."""
 
 OPERATIONS = 2_000
-"""How many calls are made for one set of figures."""
+"""The number of calls per measurement."""
 
 PARTS = ("receive", "unpack", "handle", "pack", "send")
-"""What a turn consists of, in this order; what is left of it is the rest."""
+"""The timed parts of a loop iteration, in order. They do not cover all of it."""
 
-_PATIENCE = 20
+_TIMEOUT_FACTOR = 20
 _GC_THRESHOLDS = (50_000, 50, 100)
 
 
 class _TimedLoop(DatagramLoop):
-    """Counts the processor time of each node's turns, by what takes them: the node's wire, or an older host itself."""
+    """Counts the CPU time of each node's loop iterations, by their owner: the node's wire, or in older code its host."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ class _TimedLoop(DatagramLoop):
         super().serve(sock, self._timed[turn])
 
     def spent_by(self, host: NodeHost) -> int:
-        """The time of this host's turns, in nanoseconds."""
+        """The time of this host's loop iterations, in nanoseconds."""
         return self.spent_ns[getattr(host, "wire", host)]
 
     def _with_time(self, turn: Iteration) -> Iteration:
@@ -82,7 +82,7 @@ class _TimedLoop(DatagramLoop):
 
 
 class _Parts:
-    """Counts the processor time of each part of the turns of some hosts, if it is `wanted`. To read the clock is in the figures."""
+    """Counts the CPU time of each part of some hosts' loop iterations, if `wanted`. The figures include reading the clock."""
 
     def __init__(self, *, wanted: bool) -> None:
         self._is_wanted = wanted
@@ -90,7 +90,7 @@ class _Parts:
         self.reset()
 
     def reset(self) -> None:
-        """Begin anew."""
+        """Zero the counters."""
         self.spent_ns.update(dict.fromkeys(PARTS if self._is_wanted else (), 0))
 
     def timed(self, part: str, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -109,12 +109,12 @@ class _Parts:
         return timed
 
     def follow(self, host: NodeHost) -> None:
-        """Count what this host does from now on, besides sending."""
+        """Time all parts of this host's iterations from now on, except sending."""
         older: Any = host
         if hasattr(host, "wire"):
             framing = host.wire.framing
             host.wire.receivers = tuple(self.timed("receive", receive) for receive in host.wire.receivers)
-        else:  # it takes its turns itself
+        else:  # an older host runs its own iterations
             framing = older._framing
             older._receivers = [self.timed("receive", receive) for receive in older._receivers]
         for owner, name, part in (
@@ -126,10 +126,10 @@ class _Parts:
             setattr(owner, name, self.timed(part, getattr(owner, name)))
 
 
-class Turns:
+class InProcessCluster:
     """A cluster and its client, in this process, and closed loops of calls. To be used in a running `_TimedLoop`.
 
-    `by_part`: measure the parts of each turn too.
+    `by_part`: measure the parts of each loop iteration too.
     """
 
     def __init__(self, loop: _TimedLoop, config: ClusterConfig, plan: plans.Plan, *, by_part: bool) -> None:
@@ -138,10 +138,10 @@ class Turns:
         self._completed = 0
         self._done: Callable[[], None] = lambda: None
         self._operations = cycle(plan.operations(0))
-        config = msgspec.structs.replace(config, timeouts=_patient(config.timeouts))
+        config = msgspec.structs.replace(config, timeouts=_lengthened(config.timeouts))
         definition, machine = protocol_for(config), service(config.service)
         if by_part:
-            _take_turns_in_python()
+            _use_python_loop()
         self._parts = {role: _Parts(wanted=by_part) for role in ("replica", "client")}
         timed_send = self._parts["replica"].timed("send", send_many)
         self._members = []
@@ -170,8 +170,8 @@ class Turns:
     async def run(self, operations: int) -> dict[str, float]:
         """Make this number of calls, from all sessions together. Returns the processor time that each took, in microseconds:
 
-        `replica_us_per_op`, the mean of the replicas' turns; `client_us_per_op`, the client's turns; `process_us_per_op`, everything, with
-        timers and the kernel. By part, also `replica: PART` and `client: PART` for each of PARTS. Raises StrettoError if a call fails.
+        `replica_us_per_op`, the mean of the replicas' loop iterations; `client_us_per_op`, the client's; `process_us_per_op`, everything,
+        with timers and the kernel. By part, also `replica: PART` and `client: PART` for each of PARTS. Raises StrettoError if a call fails.
         """
         ended = asyncio.Event()
         self._done = ended.set
@@ -207,8 +207,8 @@ class Turns:
             host.close()
 
 
-def _take_turns_in_python() -> None:
-    """In C, the parts of a turn cannot be told apart. Older code has no turn in C."""
+def _use_python_loop() -> None:
+    """Use the Python loop, since the parts of an iteration cannot be timed in C. Older code has no C loop."""
     with suppress(ImportError):
         from stretto.runtime.host.bursts import Bursts
         from stretto.runtime.host.io_loop import PlainWire
@@ -216,9 +216,11 @@ def _take_turns_in_python() -> None:
         vars(sys.modules[Bursts.__module__])["Wire"] = PlainWire
 
 
-def _patient(timeouts: Timeouts) -> Timeouts:
+def _lengthened(timeouts: Timeouts) -> Timeouts:
     """Longer ones. If another process had the processor for 20 ms, the replicas would take each other for silent, and do other work."""
-    return msgspec.structs.replace(timeouts, **{name: _PATIENCE * time_ms for name, time_ms in msgspec.structs.asdict(timeouts).items()})
+    return msgspec.structs.replace(
+        timeouts, **{name: _TIMEOUT_FACTOR * time_ms for name, time_ms in msgspec.structs.asdict(timeouts).items()}
+    )
 
 
 def _report(event: str, details: dict[str, Any]) -> None:
@@ -235,17 +237,17 @@ async def _serve(plan: plans.Plan, protocol: str, replicas: int | None, *, by_pa
     failure: asyncio.Future[dict[str, float]] = loop.create_future()
     loop.set_exception_handler(lambda _, context: _fail(failure, context))
     config = own_config(plan, protocol, replicas)
-    turns = Turns(loop, config if order is None else msgspec.structs.replace(config, order=order), plan, by_part=by_part)
+    cluster = InProcessCluster(loop, config if order is None else msgspec.structs.replace(config, order=order), plan, by_part=by_part)
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)
     try:
         while count := await loop.run_in_executor(None, sys.stdin.readline):
-            calls = loop.create_task(turns.run(int(count)))
+            calls = loop.create_task(cluster.run(int(count)))
             ended, _ = await asyncio.wait([calls, failure], return_when=asyncio.FIRST_COMPLETED)
             print(msgspec.json.encode(ended.pop().result()).decode(), flush=True)
     finally:
-        turns.close()
+        cluster.close()
 
 
 def _fail(failure: asyncio.Future[dict[str, float]], context: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""What waiting costs: the replicated operations for one job and for one turn at a lock, and the open files of many watches."""
+"""The cost of waiting: replicated operations per job and per lock acquisition, and the open files of many watches."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Together = combine(Locks, Queues, Records)
 
 _JOBS = 30
 _JOB_INTERVAL_S = 0.1
-_TURN_S = 0.01
+_HOLD_S = 0.01
 _SETTLE_S = 1.5
 """The time that callers get to begin waiting."""
 _TIMEOUT_MS = 30_000
@@ -50,9 +50,11 @@ def measure(progress: Progress = lambda *_: None, workers: int = 100, waiters: i
         progress("idle workers", 0)
         jobs = [await _operations_per_job(config, workers, clients) for clients in (1, workers)]
         progress("waiters for a lock", 0.45)
-        turns = [await _operations_per_turn(config, waiters, clients) for clients in (1, waiters)]
+        acquisitions = [await _operations_per_acquisition(config, waiters, clients) for clients in (1, waiters)]
         progress("watches", 0.9)
-        return WaitingCosts(workers, jobs[0], jobs[1], waiters, turns[0], turns[1], watches, await _open_files(config, watches))
+        return WaitingCosts(
+            workers, jobs[0], jobs[1], waiters, acquisitions[0], acquisitions[1], watches, await _open_files(config, watches)
+        )
 
     with own_cluster(config, progress):
         return asyncio.run(run())
@@ -77,19 +79,19 @@ async def _operations_per_job(config: ClusterConfig, workers: int, clients: int)
         return (await _operations(config) - before) / _JOBS
 
 
-async def _operations_per_turn(config: ClusterConfig, waiters: int, clients: int) -> float:
+async def _operations_per_acquisition(config: ClusterConfig, waiters: int, clients: int) -> float:
     name = f"lock for {clients} clients"
 
-    async def take_turn(cluster: AsyncCluster) -> None:
+    async def hold_once(cluster: AsyncCluster) -> None:
         async with hold_async(cluster, name):
-            await asyncio.sleep(_TURN_S)
+            await asyncio.sleep(_HOLD_S)
 
     async with _connected(config, clients) as clusters, AsyncExitStack() as stack:
         async with hold_async(clusters[0], name):
             before = await _operations(config)
-            turns = await stack.enter_async_context(_running(take_turn(clusters[index % clients]) for index in range(waiters)))
+            acquisitions = await stack.enter_async_context(_running(hold_once(clusters[index % clients]) for index in range(waiters)))
             await asyncio.sleep(_SETTLE_S)
-        await asyncio.wait(turns)
+        await asyncio.wait(acquisitions)
         return (await _operations(config) - before) / waiters
 
 

@@ -1,4 +1,4 @@
-"""Measurements by turns in short windows, whose ratios are steady on a busy machine.
+"""Measurements in short alternating windows, whose ratios are steady on a busy machine.
 
 In a window of a fraction of a second, the processes of one variant go ahead of all other work (SCHED_FIFO). Then the next variant has its
 window. This needs root; without it, other work disturbs the windows.
@@ -27,14 +27,14 @@ from stretto.lab.bench.sampling import sampled, shares
 from stretto.lab.support.children import interrupts_blocked
 
 _AHEAD = 2
-"""The priority of what is measured; what keeps processors free has 1."""
+"""The real-time priority of measured processes. The processes that reserve CPUs have 1."""
 _PAUSE = 0.5
 """The pause after going ahead, as a share of that time. Without pauses, the kernel would stop a window to let other work run."""
 _END_SECONDS = 10.0
 
 
 class Variant:
-    """What is measured: `caller`, the process that calls, and `servers`, those that answer, by their ids."""
+    """A system under test: its client process, `caller`, and the process IDs of its `servers`."""
 
     def __init__(self, name: str, caller: subprocess.Popen[str], servers: Sequence[int]) -> None:
         self.name = name
@@ -43,18 +43,18 @@ class Variant:
         self.processes = [caller.pid, *servers]
 
     def ask(self, line: str) -> str:
-        """Give the caller a line, and return its answer. Raises StrettoError if it has ended."""
+        """Send the caller a line, and return its reply. Raises StrettoError if it has exited."""
         assert self.caller.stdin is not None
         assert self.caller.stdout is not None
         try:
             self.caller.stdin.write(line)
             self.caller.stdin.flush()
-            answer = self.caller.stdout.readline()
+            reply = self.caller.stdout.readline()
         except BrokenPipeError:
-            answer = ""
-        if not answer:
+            reply = ""
+        if not reply:
             raise StrettoError(f"{self.name}: the client process has exited")
-        return answer
+        return reply
 
     def measure(self, calls: int) -> dict[str, float]:
         """The figures of one window with this number of calls."""
@@ -111,12 +111,12 @@ def ahead(processes: Sequence[int]) -> Iterator[None]:
 
 def _schedule(tasks: Sequence[int], policy: int, priority: int) -> None:
     for task in tasks:
-        with suppress(ProcessLookupError):  # a thread that has ended since
+        with suppress(ProcessLookupError):  # a thread that has exited since
             os.sched_setscheduler(task, policy, os.sched_param(priority))
 
 
 class Calm:
-    """A process on each processor that keeps other work away from it while those that go ahead wait. `stack` ends them."""
+    """One process per CPU that keeps other work off it while the measured processes wait. `stack` stops them."""
 
     def __init__(self, stack: ExitStack) -> None:
         command = [sys.executable, "-P", caller.__file__, "calm"]
@@ -153,7 +153,7 @@ def may_go_ahead() -> bool:
 
 @contextmanager
 def running(command: Sequence[str | Path], environment: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[str]]:
-    """A process that says "ready", ended on leaving the context."""
+    """Run a process that prints "ready", and stop it on leaving the context."""
     with interrupts_blocked():
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env=environment
@@ -170,7 +170,7 @@ def running(command: Sequence[str | Path], environment: Mapping[str, str] | None
 
 
 def calling(stack: ExitStack, name: str, what: str, where: str, servers: Sequence[int], side: Side | None = None) -> Variant:
-    """Start a caller with the arguments `what` and `where`, on the code of `side`. `stack` ends it."""
+    """Start a caller with the arguments `what` and `where`, on the code of `side`. `stack` stops it."""
     environment = None if side is None else side.environment()
     process = stack.enter_context(running(command_for(caller, what, where), environment))
     wait_until_ready(name, process)
@@ -178,7 +178,7 @@ def calling(stack: ExitStack, name: str, what: str, where: str, servers: Sequenc
 
 
 def wait_until_ready(name: str, process: subprocess.Popen[str]) -> None:
-    """Raises StrettoError if the process ends before it says "ready"."""
+    """Raises StrettoError if the process exits before it prints "ready"."""
     assert process.stdout is not None
     if process.stdout.readline() != "ready\n":
         raise StrettoError(f"{name}: a process exited before it was ready")
@@ -199,7 +199,7 @@ def cluster_of(stack: ExitStack, name: str, side: Side, *options: str) -> tuple[
         if process.returncode:
             raise StrettoError(f"{name}: stretto cluster {words[0]}: {(errors.strip().splitlines() or ['failed'])[-1]}")
 
-    manage("init", directory, *options, *(() if side.ring is None else ("--keys",)))
+    manage("init", directory, *options, *(() if side.keyring is None else ("--keys",)))
     stack.callback(manage, "down", directory)
     manage("up", directory)
     return f"{directory}/cluster.toml", [int(file.read_text().split()[0]) for file in sorted(Path(directory).glob("*.pid"))]

@@ -18,7 +18,7 @@ def work_off(function: Callable[[Item], Result], items: Iterable[Item], workers:
     """The results of `function` for all items, in the order of the items, each as soon as it and all before it are done.
 
     The work is done by `workers` local processes (1: in this process), or by the Dask cluster whose scheduler is at the address `dask`.
-    Raises StrettoError if the extra `dask` is not installed, or if no scheduler answers.
+    Raises StrettoError if the extra `dask` is not installed, or if the scheduler is unreachable.
     """
     return _worked_off(function, list(items), workers, dask, ordered=True)
 

@@ -1,4 +1,4 @@
-"""What the runtime spends on this machine, so that simulated machines can be charged the same.
+"""Measures the runtime's CPU costs on this machine, so that simulated machines can be charged the same.
 
 loads            real clusters under many loads, and what each process counted and spent
 microbenchmarks  the costs of single steps in one process, for what the loads leave open

@@ -26,7 +26,7 @@ REPLICA, CLIENT = ROLES = ("replica", "client")
 
 
 class Fit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How well the costs explain the samples. `rms`, `worst`: the root mean square and the greatest of the relative errors."""
+    """The goodness of fit. `rms`, `worst`: the root mean square and the greatest of the relative errors."""
 
     samples: int
     rms: float

@@ -1,4 +1,4 @@
-"""Real clusters under different loads, and what each of their processes counted and spent.
+"""Runs real clusters under different loads, and samples the counters and CPU time of each process.
 
 Every process counts its bursts, datagrams and messages, and the kernel its processor time. The loads are chosen such that bursts,
 datagrams and messages vary independently of each other: few and many sessions, in one client process or several, with requests that share
@@ -79,7 +79,7 @@ def loads_of(protocols: Sequence[str], quick: bool) -> list[Load]:
 
 @dataclass(frozen=True)
 class Sample:
-    """What one process did in `seconds`, and the processor time that it took.
+    """One process's event counts and CPU time during `seconds`.
 
     `counts`: by the names of the costs. `leads`: whether the process is the leader. `throughput_ops_s`: of all clients together.
     """
@@ -106,7 +106,7 @@ def crowded(load: Load, replicas: int) -> bool:
 def sample_load(load: Load, seconds: float, progress: Progress) -> list[Sample]:
     """Put a new cluster under that load, and read the counters of all its processes.
 
-    Raises StrettoError if a process fails, or a replica does not answer.
+    Raises StrettoError if a process fails, or a replica does not reply.
     """
     definition = protocol(load.protocol)
     replicas = min(_REPLICAS, definition.max_replicas or _REPLICAS)
@@ -151,10 +151,10 @@ def sample_all(loads: Sequence[Load], repeat: int, seconds: float, progress: Pro
     total = repeat * len(loads)
     for number, load in enumerate(load for _ in range(repeat) for load in loads):
 
-        def tell(what: str, done: float | None, number: int = number, load: Load = load) -> None:
+        def show(what: str, done: float | None, number: int = number, load: Load = load) -> None:
             progress(f"{load}: {what}", (number + (done or 0.0)) / total)
 
-        yield sample_load(load, seconds, tell)
+        yield sample_load(load, seconds, show)
 
 
 def typical(samples: Iterable[Sample]) -> list[Sample]:

@@ -1,4 +1,4 @@
-"""The costs of datagrams, messages and operations in one process, each measured alone: for what loads on real clusters cannot separate.
+"""The costs of datagrams, messages and operations in one process, each measured alone: loads on real clusters cannot separate all of them.
 
 In most protocols a replica receives a request, executes it and sends a reply, always as often, so a load shows only the sum of their
 costs. Here each step is repeated by itself. Caches are warm and no other process runs, so only the proportions of the results are used.
@@ -49,7 +49,7 @@ class Microbenchmarks:
 
 
 class _Port(IdlePort):
-    """A port that keeps what is sent."""
+    """A port that records outgoing messages."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""How far simulation and measurement differ: the same loads on real processes, and in simulation with calibrated costs.
+"""Compares simulation with measurement: the same loads on real processes, and in simulation with calibrated costs.
 
 Messages, datagrams, bursts and processor time of one operation are compared, at the leader and at the followers. Where processes share
 cores, a burst costs more; the simulated machines are then charged that too (`crowding_ns`), so that both sides have the same conditions.

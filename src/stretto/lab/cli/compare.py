@@ -90,7 +90,7 @@ def _texts(cell: dict[str, Any] | None, digits: int, is_first: bool) -> list[str
 
 
 def _notes(comparison: dict[str, Any]) -> list[str]:
-    """What a reader of the table must know."""
+    """The footnotes of the table."""
     first, *others = comparison["results"]
     notes = []
     for result, by_chance in zip(others, comparison["by_chance"][1:], strict=True):

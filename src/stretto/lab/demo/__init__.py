@@ -1,4 +1,4 @@
 """The demonstration of `stretto demo`: replicas under load; one of them is killed and restarted.
 
-`crash`: the events and their results. `load`: the callers, which check each answer. `display`: the output during the run and at its end.
+`crash`: the events and their results. `load`: the callers, which check each reply. `display`: the output during the run and at its end.
 """

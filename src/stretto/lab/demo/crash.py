@@ -1,4 +1,4 @@
-"""Replica processes under load; one of them is killed and restarted. Then one is frozen, which only the timeouts can notice."""
+"""Replica processes under load; one of them is killed and restarted. Then one is frozen, which only the timeouts can detect."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ _FROZEN_SECONDS = 0.4
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of it.
+    """The result of the demonstration.
 
     - `killed`: the index of the replica that was killed; `role`: "leader" or "follower";
     - `phases`: what the callers saw before the kill, after it, after the restart, and while a replica in the same role was frozen;
     - `back_ms`: milliseconds from the restart until the replica was back in service; None if it was not within 20 s;
-    - `failures`: why calls failed; `wrong`: answers that were wrong.
+    - `failures`: why calls failed; `wrong`: replies that were wrong.
     """
 
     killed: int
@@ -45,7 +45,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether every answer was right, service went on in each phase, and the replica came back."""
+        """Whether every reply was correct, service went on in each phase, and the replica came back."""
         return not self.wrong and self.back_ms is not None and all(phase.latencies_ns for phase in self.phases)
 
     def report(self) -> dict[str, Any]:
@@ -82,7 +82,7 @@ class Outcome:
 def run(config: ClusterConfig, sessions: int, seconds: float, role: Literal["leader", "follower"]) -> Outcome:
     """Start a cluster on this machine, load it with `sessions` callers for `seconds`, kill one replica and restart it.
 
-    Whatever happens, all that was started is ended. Raises StrettoError if the cluster does not start.
+    All started processes are stopped, also after a failure. Raises StrettoError if the cluster does not start.
     """
     with tempfile.TemporaryDirectory(prefix="stretto-demo-") as directory:
         cluster = LocalCluster.create(Path(directory), config)
@@ -129,10 +129,10 @@ async def _freeze(cluster: LocalCluster, load: Load, victim: int) -> None:
     cluster.pid_files[victim].signal(signal.SIGSTOP)
     try:
         load.enter(f"replica {victim} frozen")
-        answers, until = load.phases[-1].latencies_ns, time.monotonic() + _BACK_WITHIN_SECONDS
+        latencies_ns, until = load.phases[-1].latencies_ns, time.monotonic() + _BACK_WITHIN_SECONDS
         await asyncio.sleep(_FROZEN_SECONDS)
-        before = len(answers)
-        while len(answers) == before and time.monotonic() < until:
+        before = len(latencies_ns)
+        while len(latencies_ns) == before and time.monotonic() < until:
             await asyncio.sleep(_PAUSE_SECONDS)
     finally:
         cluster.pid_files[victim].signal(signal.SIGCONT)
@@ -146,19 +146,19 @@ def _victim(cluster: LocalCluster, role: str) -> int:
 
 
 async def _watch(cluster: LocalCluster, load: Load, seconds: float, display: Display) -> None:
-    """Show what happens, until the time is over."""
+    """Update the display until the time is over."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
-        answers, began = load.phases[-1].latencies_ns, time.monotonic()
-        before = len(answers)
+        latencies_ns, began = load.phases[-1].latencies_ns, time.monotonic()
+        before = len(latencies_ns)
         await asyncio.sleep(min(_TICK_SECONDS, left))
-        throughput = (len(answers) - before) / (time.monotonic() - began)
+        throughput = (len(latencies_ns) - before) / (time.monotonic() - began)
         display.show(throughput, await asyncio.to_thread(cluster.status))
 
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Ignore the signals that end a program meanwhile."""
+    """Ignore termination signals within the context."""
     before = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
         yield

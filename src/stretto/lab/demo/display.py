@@ -1,4 +1,4 @@
-"""What the demonstration shows: a live picture on a terminal, a line for each phase elsewhere, and tables at the end."""
+"""The demonstration's output: a live picture on a terminal, a line for each phase elsewhere, and tables at the end."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The load of the demonstration: sessions that increment a counter each, and what the callers saw.
 
-A session knows the next value of its counter. So the load is a check too: an operation that was lost or ran twice shows in the next answer.
+A session knows the next value of its counter. So the load is a check too: an operation that was lost or ran twice shows in the next reply.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _PAUSE_AFTER_FAILURE_S = 0.05
 
 @dataclass
 class Phase:
-    """What was seen during a part of the run: latencies in nanoseconds, and the longest time without any answer."""
+    """One phase of the run: latencies in nanoseconds, and the longest time without any reply."""
 
     name: str
     began_ns: int = field(default_factory=monotonic_ns)
@@ -47,7 +47,7 @@ class Phase:
 
 
 class Load:
-    """Sessions that each call again as soon as they are answered. `phases` are the parts of the run so far; the last is the present one."""
+    """Sessions that each call again as soon as they have a reply. `phases` are the parts of the run so far; the last is the present one."""
 
     def __init__(self, cluster: AsyncCluster, sessions: int) -> None:
         self.phases: list[Phase] = []
@@ -55,7 +55,7 @@ class Load:
         self.wrong: list[str] = []
         self._store = cluster.service(KeyValueStore)
         self._sessions = sessions
-        self._last_answer_ns = monotonic_ns()
+        self._last_reply_ns = monotonic_ns()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Load:
@@ -68,12 +68,12 @@ class Load:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def enter(self, name: str) -> None:
-        """End the phase, if there is one, and begin the next. Answers count from the first phase on."""
+        """End the phase, if there is one, and begin the next. Replies count from the first phase on."""
         self.end()
         self.phases.append(Phase(name))
 
     def end(self) -> None:
-        """End the phase; later answers do not count."""
+        """End the phase; later replies do not count."""
         if self.phases:
             self.phases[-1].ended_ns = monotonic_ns()
 
@@ -101,5 +101,5 @@ class Load:
         phase = self.phases[-1] if self.phases else None
         if phase is not None and phase.ended_ns is None:
             phase.latencies_ns.append(now_ns - sent_ns)
-            phase.longest_gap_ns = max(phase.longest_gap_ns, now_ns - max(self._last_answer_ns, phase.began_ns))
-        self._last_answer_ns = now_ns
+            phase.longest_gap_ns = max(phase.longest_gap_ns, now_ns - max(self._last_reply_ns, phase.began_ns))
+        self._last_reply_ns = now_ns

@@ -11,7 +11,7 @@ _PAUSE_SECONDS = 0.5
 
 
 def instructions(cluster: LocalCluster, port: int) -> str:
-    """What to try."""
+    """Suggested commands for the user."""
     pids = ", ".join(f"{pid_file.pid()}" for pid_file in cluster.pid_files[: cluster.config.n])
     return f"""Redis clients may connect to redis://127.0.0.1:{port}. In another terminal:
 
@@ -22,11 +22,11 @@ The replicas are the processes {pids}. Kill one with kill -9: nothing is lost, a
 Ctrl-C ends all of it."""
 
 
-async def keep_up(cluster: LocalCluster, tell: Callable[[str], None]) -> None:
+async def keep_up(cluster: LocalCluster, report: Callable[[str], None]) -> None:
     """Start every process again that dies, until this is cancelled."""
     while True:
         for address in range(len(cluster.config.members)):
             if cluster.state(address) == "died":
                 await asyncio.to_thread(cluster.restart, address)
-                tell(f"{cluster.name(address)} has died, and is started again as process {cluster.pid_files[address].pid()}")
+                report(f"{cluster.name(address)} has died, and is started again as process {cluster.pid_files[address].pid()}")
         await asyncio.sleep(_PAUSE_SECONDS)

@@ -26,19 +26,19 @@ def draw_group(topology: Topology, compiled: GroupRules, title: str, file: str |
     """Draw the switches, the hosts of the group, and each sender's paths in a different colour, for at most eight senders."""
     senders = compiled.group.sending(topology)[: len(COLOURS)]
     members = compiled.group.members
-    place = _places(topology, {*senders, *members})
+    coordinates = _layout(topology, {*senders, *members})
     figure = Figure(figsize=(12, 6.5), layout="constrained")
     axes = figure.add_subplot()
     for link in topology.links:
         (a, _), (b, _) = (split_end(end) for end in link.ends)
-        if a in place and b in place:
-            axes.plot(*zip(place[a], place[b], strict=True), color="#d5d8dc", linewidth=0.4, zorder=1)
+        if a in coordinates and b in coordinates:
+            axes.plot(*zip(coordinates[a], coordinates[b], strict=True), color="#d5d8dc", linewidth=0.4, zorder=1)
     for number, sender in enumerate(senders):
         # Shifted sideways, so that all paths that share a link are visible.
-        shift = (number - (len(senders) - 1) / 2) * (0.018 if len(place) < 60 else 0.006)
+        shift = (number - (len(senders) - 1) / 2) * (0.018 if len(coordinates) < 60 else 0.006)
         for node, port, _ in walk(topology, compiled.rules, compiled.group.address, sender).hops:
             peer = topology.wires[node][port].peer
-            (x0, y0), (x1, y1) = place[node], place[peer]
+            (x0, y0), (x1, y1) = coordinates[node], coordinates[peer]
             up = y1 > y0
             axes.annotate(
                 "",
@@ -47,14 +47,14 @@ def draw_group(topology: Topology, compiled: GroupRules, title: str, file: str |
                 arrowprops={"arrowstyle": "-|>", "color": COLOURS[number], "linewidth": 1.4, "linestyle": "-" if up else "--"},
                 zorder=3,
             )
-    drawn = sorted((name for name in place if not topology.level[name]), key=lambda name: place[name])
-    for name, (x, y) in place.items():
+    drawn = sorted((name for name in coordinates if not topology.level[name]), key=lambda name: coordinates[name])
+    for name, (x, y) in coordinates.items():
         level = topology.level[name]
         marker, size, colour = ("s", 60, "#34495e") if level else ("o", 45, "#ffffff")
         if name in senders:
             colour = COLOURS[senders.index(name)]
         axes.scatter([x], [y], marker=marker, s=size, color=colour, edgecolors="#34495e", zorder=4)
-        if level == 0 or len(place) < 60 or name in compiled.roots:
+        if level == 0 or len(coordinates) < 60 or name in compiled.roots:
             role = "\nsends" if name in senders else "\nreceives" if level == 0 else ""
             # Names of hosts are in three rows, so that they do not overlap.
             above = 0.07 if level else -0.09 - 0.13 * (drawn.index(name) % 3)
@@ -65,13 +65,13 @@ def draw_group(topology: Topology, compiled: GroupRules, title: str, file: str |
     figure.savefig(file, dpi=130)
 
 
-def _places(topology: Topology, hosts: set[str]) -> dict[str, tuple[float, float]]:
+def _layout(topology: Topology, hosts: set[str]) -> dict[str, tuple[float, float]]:
     """The coordinates of each node: the switches of a level in a row, and hosts below their rack."""
-    place: dict[str, tuple[float, float]] = {}
+    coordinates: dict[str, tuple[float, float]] = {}
     for level in range(1, max(topology.level.values()) + 1):
         row = [switch.name for switch in topology.switches if switch.level == level]
         for i, name in enumerate(row):
-            place[name] = ((i + 0.5) / len(row), level * _ROW)
+            coordinates[name] = ((i + 0.5) / len(row), level * _ROW)
     racks: dict[str, list[str]] = {}
     for host in topology.hosts:
         if host in hosts:
@@ -79,8 +79,8 @@ def _places(topology: Topology, hosts: set[str]) -> dict[str, tuple[float, float
     width = 0.9 / sum(switch.level == 1 for switch in topology.switches)
     for rack, names in racks.items():
         for i, name in enumerate(names):
-            place[name] = (place[rack][0] + ((i + 0.5) / len(names) - 0.5) * max(width, 0.05 * len(names)), 0.3)
-    return place
+            coordinates[name] = (coordinates[rack][0] + ((i + 0.5) / len(names) - 0.5) * max(width, 0.05 * len(names)), 0.3)
+    return coordinates
 
 
 def draw_reordering(rows: Sequence[dict[str, Any]], title: str, file: str | Path) -> None:

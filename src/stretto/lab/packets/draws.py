@@ -1,4 +1,4 @@
-"""Random arrivals and delays as arrays: what `traffic` describes."""
+"""Draws the random arrivals and delays that `traffic` describes, as arrays."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def poisson(random: np.random.Generator, sending_ps: Sequence[int], load: float,
     times = np.array(sending_ps)
     gap_ps = times.mean() / load
     by_byte = np.repeat(times, 128)
-    room = int((end_ps - start_ps) / gap_ps * 1.1) + _PACKETS
-    arrivals, transmissions = np.empty(room, np.int64), np.empty(room, np.int64)
+    capacity = int((end_ps - start_ps) / gap_ps * 1.1) + _PACKETS
+    arrivals, transmissions = np.empty(capacity, np.int64), np.empty(capacity, np.int64)
     gaps = np.empty(_PACKETS, np.float32)
     now, filled = start_ps, 0
     while now < end_ps:

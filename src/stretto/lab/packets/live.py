@@ -61,7 +61,7 @@ class LiveNetwork:
         self._jitter = generator("live stacks", conditions.stacks.seed)
         self._events: list[tuple[int, int, int, int, str, int, bool, _Packet]] = []
         self._ready: dict[tuple[str, int], tuple[Callable[[], float], int]] = {}
-        """By switch and port of arrival: what draws the next delay, and when the last packet was ready."""
+        """By switch and port of arrival: the generator of delays, and when the last packet was ready."""
         self._sent = 0
         self._scheduled = 0
 
@@ -123,7 +123,7 @@ class LiveNetwork:
             self._schedule(ready, _QUEUEING, switch, out, rule.queue == PRIORITY, packet._replace(label=label))
 
     def _leaves(self, ready: int, switch: str, in_port: int) -> int:
-        """When a switch has dealt with a packet that could be ready by then: later by a random time, and after the last one."""
+        """The time at which a switch has processed a packet: after a random extra delay, and after the port's previous packet."""
         switches = self._conditions.switches
         if not switches.mean_ps:
             return ready

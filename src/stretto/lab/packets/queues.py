@@ -178,11 +178,11 @@ def _fold(other: Times, other_times: Times, before: NDArray[np.intp]) -> tuple[T
         low, high = np.searchsorted(before, (first, first + len(times)), "right")
         inside = before[low:high] - first
         sent_before[low:high] = sent[inside - 1]
-        # Our packets low..high divide this block into pieces. The last piece belongs to our next packet.
+        # Our packets low..high divide this block into chunks. The last chunk belongs to our next packet.
         cuts = np.concatenate(([0], inside))
-        pieces = np.maximum.reduceat(np.append(slack, _LONG_AGO), cuts)
-        pieces[:-1][cuts[:-1] == cuts[1:]] = _LONG_AGO
-        np.maximum(latest[low : high + 1], pieces[: len(latest) - low], out=latest[low : high + 1])
+        chunks = np.maximum.reduceat(np.append(slack, _LONG_AGO), cuts)
+        chunks[:-1][cuts[:-1] == cuts[1:]] = _LONG_AGO
+        np.maximum(latest[low : high + 1], chunks[: len(latest) - low], out=latest[low : high + 1])
         total = int(sent[-1])
         top = np.maximum.accumulate(slack)
         np.maximum(top, highest, out=top)
@@ -232,8 +232,8 @@ class _Clock:
     def low_time(self, arrivals: Times) -> Times:
         """The remaining clock at each of these sorted times."""
         first, last = np.searchsorted(arrivals, self.begin, "left"), np.searchsorted(arrivals, self.end, "left")
-        pieces = np.diff(np.concatenate(([0], first, [len(arrivals)])))
-        result: Times = arrivals - np.repeat(np.concatenate(([0], self.busy)), pieces)
+        chunks = np.diff(np.concatenate(([0], first, [len(arrivals)])))
+        result: Times = arrivals - np.repeat(np.concatenate(([0], self.busy)), chunks)
         counts = last - first
         offsets = np.arange(counts.sum()) - np.repeat(np.cumsum(counts) - counts, counts)
         result[np.repeat(first, counts) + offsets] = np.repeat(self.low_begin, counts)

@@ -197,8 +197,8 @@ class _Run:
         ready = time + self.topology.switching_delay_ps[switch]
         if mean_ps := self.conditions.switches.mean_ps:
             more = self.conditions.switches.generator(switch, wire.port).standard_exponential(len(time)) * mean_ps
-            place = np.arange(len(time))  # each is ready at least 1 ps after the one before
-            ready = np.maximum.accumulate(ready + more.astype(np.int64) - place) + place
+            position = np.arange(len(time))  # each is ready at least 1 ps after the one before
+            ready = np.maximum.accumulate(ready + more.astype(np.int64) - position) + position
         for rule, members in self._by_rule(switch, wire.port, kinds.tolist()).items():
             chosen = kind == members[0] if len(members) == 1 else np.isin(kind, members)
             count = int(chosen.sum())

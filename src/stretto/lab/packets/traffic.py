@@ -58,7 +58,7 @@ class Background(msgspec.Struct, frozen=True):
             raise ConfigurationError(f"{self.burst_packets} is not a number of packets; 1 to 100000", key="burst_packets")
 
     def packets(self, node: str, port: int, wire: Wire, start_ps: int, end_ps: int) -> tuple[Times, Times]:
-        """What arrives at the output queue of `node:port` from `start_ps` to before `end_ps`: times, and how long each takes to send."""
+        """The packets that reach the output queue of `node:port` from `start_ps` to before `end_ps`: arrival and transmission times."""
         from stretto.lab.packets import draws
 
         if not self.load or end_ps <= start_ps or (self.ports is not None and (node, port) not in self.ports):
@@ -72,7 +72,7 @@ class Background(msgspec.Struct, frozen=True):
 
 
 class Switches(msgspec.Struct, frozen=True):
-    """How much longer than its least delay a switch takes for a packet: exponential with mean `mean_ps`; 0 for never."""
+    """The jitter that a switch adds to its minimum delay: exponential with mean `mean_ps`; 0 for none."""
 
     mean_ps: int = 0
     seed: int = 0
@@ -91,11 +91,11 @@ class Stacks(msgspec.Struct, frozen=True):
     seed: int = 0
 
     def sending(self, messages: int) -> Times:
-        """How long each message stays in its sender's stack."""
+        """The delay of each message in its sender's network stack."""
         return self._draw("sending", "", messages)
 
     def receiving(self, host: str, messages: int) -> Times:
-        """How long each message stays in the stack of `host` after its last bit has arrived."""
+        """The delay of each message in the network stack of `host`, after its last bit has arrived."""
         return self._draw("receiving", host, messages)
 
     def _draw(self, side: str, host: str, messages: int) -> Times:

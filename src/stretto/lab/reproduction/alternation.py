@@ -1,4 +1,4 @@
-"""A protocol on a network that alternates between good and bad spells: its throughput in each, and how soon it adapts."""
+"""A protocol on a network that alternates between good and bad periods: its throughput in each, and how soon it adapts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SLICE_NS = 250_000
 """The interval between two samples."""
 
 _FIRST_PERIOD = 2
-"""The first spell that counts. Before it, sessions are opened and queues fill."""
+"""The first period that counts. Before it, sessions are opened and queues fill."""
 
 
 @dataclass(frozen=True)
@@ -32,14 +32,14 @@ class Sample:
 
 
 def measure_alternation(spec: SimulationSpec, protocol: ProtocolDefinition) -> dict[str, Any]:
-    """Run a specification with `links.spell_ns` for `fault_ns`, without observers, and measure good and bad spells separately.
+    """Run a specification with `links.spell_ns` for `fault_ns`, without observers, and measure good and bad periods separately.
 
-    - `operations`, `throughput_ops_s`: over all spells but the first good and the first bad one; `good_ops_s`, `bad_ops_s`: of each kind;
-    - `slow_path_after_ms`: the median time from the start of a bad spell until the slow path is active; `fast_path_after_ms`: from the
-      start of a good spell until it is no longer active. Spells that start in the new state, or do not reach it, do not count; None if no
-      spell counts;
+    - `operations`, `throughput_ops_s`: over all periods but the first good and the first bad one; `good_ops_s`, `bad_ops_s`: of each kind;
+    - `slow_path_after_ms`: the median time from the start of a bad period until the slow path is active; `fast_path_after_ms`: from the
+      start of a good period until it is no longer active. Periods that start in the new state, or do not reach it, do not count;
+      None if no period counts;
     - `slow_path_share`: the part of the time in which the slow path is active; `activations_per_bad_spell`: how often it becomes active,
-      divided by the number of bad spells: more than one is flapping;
+      divided by the number of bad periods: more than one is flapping;
     - `view_changes`: the greatest count of any replica.
 
     Raises ConfigurationError if the specification is invalid.
@@ -55,10 +55,10 @@ def measure_alternation(spec: SimulationSpec, protocol: ProtocolDefinition) -> d
 
 
 def figures_of(samples: Sequence[Sample], period_ns: int) -> dict[str, Any]:
-    """The figures of samples at equal intervals. Only complete spells count, and not the first two."""
+    """The figures of samples at equal intervals. Only complete periods count, and not the first two."""
     periods: dict[int, list[Sample]] = {}
     for sample in samples:
-        # A sample at the very end of a spell belongs to it.
+        # A sample at the very end of a period belongs to it.
         periods.setdefault((sample.now_ns - 1) // period_ns, []).append(sample)
     whole = {
         number: periods[number] for number in periods if number >= _FIRST_PERIOD and periods[number][-1].now_ns == (number + 1) * period_ns

@@ -55,8 +55,8 @@ class AtLeast:
 
     @property
     def words(self) -> str:
-        least, turn = self.claimed * (1 - self.slack), self.even * (1 + self.slack / 2)
-        return f"reproduced from {least:.3g} on, partly if above {turn:.3g}, else not"
+        least, threshold = self.claimed * (1 - self.slack), self.even * (1 + self.slack / 2)
+        return f"reproduced from {least:.3g} on, partly if above {threshold:.3g}, else not"
 
 
 @dataclass(frozen=True)
@@ -74,8 +74,8 @@ class AtMost:
 
     @property
     def words(self) -> str:
-        most, turn = self.claimed * (1 + self.slack), self.even * (1 - self.slack / 2)
-        return f"reproduced up to {most:.3g}, partly if below {turn:.3g}, else not"
+        most, threshold = self.claimed * (1 + self.slack), self.even * (1 - self.slack / 2)
+        return f"reproduced up to {most:.3g}, partly if below {threshold:.3g}, else not"
 
 
 @dataclass(frozen=True)
@@ -106,7 +106,8 @@ class Near:
 
 @dataclass(frozen=True)
 class Explained:
-    """A rule for what follows from a number of the paper's own results: to meet it explains a claim, and does not reproduce it."""
+    """A rule for a figure that follows from an input taken from the paper's results. Meeting it explains a claim, but does not reproduce
+    it."""
 
     rule: Rule
 

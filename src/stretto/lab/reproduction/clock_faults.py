@@ -22,7 +22,7 @@ def measure_clock_fault(spec: SimulationSpec, protocol: ProtocolDefinition) -> d
     - `first_second_ops_s`: the throughput in the second after `wrong_from_ns`; `throughput_ops_s`: that from then on;
     - `worst_ops_s`: the least throughput in any tenth of that second;
     - `fast_path_share`: see `stretto.lab.bench.simulated.measure_simulated`; of the whole run;
-    - `queries`: how many calls were answered without a place in the log.
+    - `queries`: how many calls were served without a log entry.
 
     Raises ConfigurationError if the specification is invalid.
     """

@@ -95,10 +95,10 @@ class _Drawer:
                 scale("log")
         for each in chart.lines:
             self._draw_line(each)
-        for place, word in chart.upright:
-            axes.axvline(place, color=self.ink, linewidth=0.9, linestyle=(0, (2, 3)))
+        for position, word in chart.upright:
+            axes.axvline(position, color=self.ink, linewidth=0.9, linestyle=(0, (2, 3)))
             above = {"xycoords": ("data", "axes fraction"), "xytext": (0, 3), "textcoords": "offset points", "ha": "center"}
-            axes.annotate(word, (place, 1), color=self.ink, fontsize=9, **above)
+            axes.annotate(word, (position, 1), color=self.ink, fontsize=9, **above)
         axes.set_xlabel(chart.x.label, color=self.ink)
         axes.set_ylabel(chart.y.label, color=self.ink)
         if not chart.y.log:
@@ -120,7 +120,7 @@ class _Drawer:
 
     def _draw_line(self, each: Line) -> None:
         style = style_of(each.style)
-        xs = [self._place(x) for x, _ in each.points]
+        xs = [self._position(x) for x, _ in each.points]
         ys = [y for _, y in each.points]
         self.axes.plot(
             xs,
@@ -137,7 +137,7 @@ class _Drawer:
             low, high = zip(*each.spread, strict=True)
             self.axes.fill_between(xs, low, high, color=style.light, alpha=0.16, linewidth=0)
 
-    def _place(self, x: float) -> float:
+    def _position(self, x: float) -> float:
         zero = self.chart.x.zero
         return zero if x == 0 and zero is not None else x
 
@@ -161,7 +161,7 @@ class _Drawer:
             digits = (1, 2, 5) if high / low > 10 else (1, 2, 3, 4, 5, 6, 8)
             matplotlib_axis.set_ticks([tick for e in exponents for digit in digits if low <= (tick := digit * 10.0**e) <= high])
         if axis.zero is not None:
-            values = sorted({self._place(x) for each in self.chart.lines for x, _ in each.points})
+            values = sorted({self._position(x) for each in self.chart.lines for x, _ in each.points})
             decades = [value for value in values if value == axis.zero or is_decade(value)]
             matplotlib_axis.set_ticks(decades)
             matplotlib_axis.set_minor_locator(NullLocator())

@@ -33,7 +33,7 @@ _MAX_VIRTUAL_NS = 400_000_000
 
 @dataclass(frozen=True)
 class Scope:
-    """What all experiments of a run share: whether it is quick, the first seed, the costs of machines, and the protocols."""
+    """The settings that all experiments of a run share: whether it is quick, the first seed, the costs of machines, and the protocols."""
 
     quick: bool
     seed: int

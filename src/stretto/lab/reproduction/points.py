@@ -1,4 +1,4 @@
-"""What an experiment can run. Each kind of point can run itself, estimate how long that takes, and name the command that repeats it.
+"""The data points of experiments. Each kind of point can run itself, estimate how long that takes, and name the command that repeats it.
 
 A point is plain data and determines its run completely, so equal points give equal rows on every worker.
 """
@@ -30,7 +30,7 @@ _CLIENT_HOSTS, _SESSIONS_ON_TESTBED = 3, 12
 _S_PER_OPERATION = 1.8e-5
 """About how many seconds one operation takes to simulate for each replica, on a machine of speed 1 (see `runner.slowness`)."""
 _OPERATIONS_A_TRANSACTION = 12
-"""What a transaction takes to simulate, in operations."""
+"""The cost of simulating a transaction, in operations."""
 
 
 class Point(msgspec.Struct, frozen=True, tag_field="kind"):
@@ -95,7 +95,7 @@ class Reconciling(Point, frozen=True, tag="reconciling"):
 
 
 class Alternating(Point, frozen=True, tag="alternating"):
-    """A simulated cluster on a network that alternates between good and bad spells."""
+    """A simulated cluster on a network that alternates between good and bad periods."""
 
     spec: SimulationSpec
 
@@ -218,7 +218,7 @@ class Real(Point, frozen=True, tag="real"):
     alone = True
 
     def run(self) -> Figures:
-        """Start a cluster, measure it under load, and end it."""
+        """Start a cluster, measure it under load, and stop it."""
         from stretto.lab.bench.plan import Plan
         from stretto.lab.bench.report import cpu_of_followers_us, cpu_of_leader_us
         from stretto.lab.bench.run import own_config, run

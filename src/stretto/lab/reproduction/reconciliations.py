@@ -89,12 +89,12 @@ class _Watch:
         self._replicas = replicas
         self._nodes = [machine.node for machine in simulation.lifecycle.replicas]
         self._under_way: dict[int, _Reconciliation] = {}
-        self._tell_others = simulation.world.on_report
+        self._previous_on_report = simulation.world.on_report
         simulation.world.on_report = self._reported
 
     def _reported(self, address: Address, event: str, details: dict[str, Any]) -> None:
-        if self._tell_others is not None:
-            self._tell_others(address, event, details)
+        if self._previous_on_report is not None:
+            self._previous_on_report(address, event, details)
         now_ns = self._simulation.world.now_ns
         if event == "view change" and details["view"] not in self._under_way:
             self._under_way[details["view"]] = _Reconciliation(now_ns, divergence(self._nodes), self._sent())

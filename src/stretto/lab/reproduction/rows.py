@@ -111,7 +111,7 @@ def key_of(experiment: str, point: Point, version: str) -> str:
 class RowFile:
     """The rows in a directory, by key; new ones are appended.
 
-    `fresh`: delete the former ones. Raises ConfigurationError if the file cannot be read or written.
+    `fresh`: delete the previous ones. Raises ConfigurationError if the file cannot be read or written.
     """
 
     def __init__(self, directory: Path, fresh: bool) -> None:

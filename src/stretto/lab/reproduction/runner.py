@@ -70,7 +70,7 @@ def perform(job: Job) -> Row:
 
 
 def run(jobs: list[Job], file: RowFile, workers: int, dask: str | None, done: Callable[[Job], None]) -> None:
-    """Run all jobs, and call `done` after each. Raises StrettoError if no Dask scheduler answers at that address."""
+    """Run all jobs, and call `done` after each. Raises StrettoError if the Dask scheduler is unreachable."""
     # The longest first, so that all workers end at about the same time.
     others = sorted((job for job in jobs if not job.point.alone), key=lambda job: -job.point.expected_s())
     if others:

@@ -101,7 +101,7 @@ def background(fabric: Fabric, chosen: Sequence[Target], traffic: Background) ->
         hosts = sorted({source for target in chosen for source in target.sources})
         sockets = {host: opened.enter_context(open_socket(plan, host)) for host in hosts}
         for target in chosen:
-            # A socket must have the port, although nothing reads it; otherwise the host would answer with ICMP port unreachable.
+            # A socket must have the port, although nothing reads it; otherwise the host would reply with ICMP port unreachable.
             opened.enter_context(open_socket(plan, target.destination)).bind((plan.address(target.destination), PORT))
         sending = opened.enter_context(sender(_sends(fabric, chosen, traffic, sockets), PERIOD_S * 10**9))
         sending.start(time.monotonic_ns())

@@ -23,8 +23,8 @@ from stretto.lab.testbed.openflow import FlowEntry, Group, Message, Port
 T = TypeVar("T", FlowEntry, Group, Port)
 _RETRY_S = 0.05
 _ECHO_S = 0.5
-_SILENCE_S = 2.0
-"""How long a switch may take to answer. This detects a process that hangs; a process that ends closes its connection."""
+_REPLY_TIMEOUT_S = 2.0
+"""The timeout for a switch's reply. It detects a hung process; one that exits closes its connection."""
 _MAX_ENTRIES = 200_000
 _MISS_SEND_BYTES = 128
 
@@ -34,15 +34,15 @@ class Refused(StrettoError):
 
 
 class Lost(StrettoError):
-    """There is no connection to a switch, or it was lost before the answer."""
+    """There is no connection to a switch, or it was lost before the reply."""
 
 
-class _Question:
-    """A request that waits for its answer, a message of type `expected`. An answer in several parts collects in `entries`."""
+class _PendingRequest:
+    """A request that awaits a reply of type `expected`. The parts of a multipart reply collect in `entries`."""
 
     def __init__(self, expected: type[Message]) -> None:
         self.expected = expected
-        self.answer: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        self.reply: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self.entries: list[FlowEntry | Group | Port] = []
 
 
@@ -58,7 +58,7 @@ class Channel:
         self._changed = changed
         self._writer: asyncio.StreamWriter | None = None
         self._transactions = count(1)
-        self._questions: dict[int, _Question] = {}
+        self._pending: dict[int, _PendingRequest] = {}
         self._refusals: list[str] = []
 
     async def run(self) -> None:
@@ -70,14 +70,14 @@ class Channel:
             await asyncio.sleep(_RETRY_S)
 
     async def carry_out(self, messages: Sequence[Message]) -> list[str]:
-        """Send changes of flows and groups, and wait until all are done. Returns what the switch refused.
+        """Send changes of flows and groups, and wait until all are done. Returns the switch's errors.
 
         Raises Lost if the connection is lost before that.
         """
         self._refusals.clear()
         for message in messages:
             self._send(message)
-        await self._ask(openflow.BarrierRequest(), openflow.BarrierReply)
+        await self._request(openflow.BarrierRequest(), openflow.BarrierReply)
         self.table = await self.read() if self._refusals else applied(self.table, messages)
         return list(self._refusals)
 
@@ -103,18 +103,18 @@ class Channel:
             self._lose()
 
     async def _talk(self) -> None:
-        """Read the state of the switch, then check regularly that it answers."""
+        """Read the state of the switch, then check regularly that it replies."""
         self._send(openflow.Hello())
         self._send(openflow.SetConfig(_MISS_SEND_BYTES))
-        async with asyncio.timeout(_SILENCE_S):
+        async with asyncio.timeout(_REPLY_TIMEOUT_S):
             self.up = {port.number for port in await self._list(openflow.PORTS, Port) if port.up}
             self.table = await self.read()
         self.connected = True
         self._changed()
         while True:
             await asyncio.sleep(_ECHO_S)
-            async with asyncio.timeout(_SILENCE_S):
-                await self._ask(openflow.EchoRequest(), openflow.EchoReply)
+            async with asyncio.timeout(_REPLY_TIMEOUT_S):
+                await self._request(openflow.EchoRequest(), openflow.EchoReply)
 
     async def _receive(self, reader: asyncio.StreamReader) -> None:
         while True:
@@ -124,7 +124,7 @@ class Channel:
             self._handle(openflow.decode(kind, await reader.readexactly(length - openflow.HEADER.size)), transaction)
 
     def _handle(self, message: Message, transaction: int) -> None:
-        question = self._questions.get(transaction)
+        pending = self._pending.get(transaction)
         match message:
             case openflow.EchoRequest(data):
                 self._send(openflow.EchoReply(data), transaction)
@@ -133,19 +133,19 @@ class Channel:
                 self._changed()
             case openflow.Error(kind, code):
                 self._refusals.append(f"error {kind}.{code}")
-                if question is not None and not question.answer.done():
-                    question.answer.set_exception(Refused(self._refusals[-1]))
-            case _ if question is not None and isinstance(message, question.expected) and not question.answer.done():
-                self._answer(question, message)
+                if pending is not None and not pending.reply.done():
+                    pending.reply.set_exception(Refused(self._refusals[-1]))
+            case _ if pending is not None and isinstance(message, pending.expected) and not pending.reply.done():
+                self._on_reply(pending, message)
 
-    def _answer(self, question: _Question, message: Message) -> None:
+    def _on_reply(self, pending: _PendingRequest, message: Message) -> None:
         if isinstance(message, openflow.MultipartReply):
-            question.entries += message.entries
-            if len(question.entries) > _MAX_ENTRIES:
+            pending.entries += message.entries
+            if len(pending.entries) > _MAX_ENTRIES:
                 raise Lost(f"more than {_MAX_ENTRIES} entries")
             if message.more:
                 return
-        question.answer.set_result(message)
+        pending.reply.set_result(message)
 
     def _send(self, message: Message, transaction: int | None = None) -> int:
         if self._writer is None or self._writer.is_closing():
@@ -155,27 +155,27 @@ class Channel:
         self._writer.write(openflow.encode(message, transaction))
         return transaction
 
-    async def _ask(self, message: Message, expected: type[Message]) -> _Question:
-        """Send a request and wait for the answer. Raises Lost or Refused."""
+    async def _request(self, message: Message, expected: type[Message]) -> _PendingRequest:
+        """Send a request and wait for the reply. Raises Lost or Refused."""
         transaction = self._send(message)
-        question = self._questions[transaction] = _Question(expected)
+        pending = self._pending[transaction] = _PendingRequest(expected)
         try:
-            await question.answer
+            await pending.reply
         finally:
-            del self._questions[transaction]
-        return question
+            del self._pending[transaction]
+        return pending
 
     async def _list(self, request: openflow.MultipartRequest, kind: type[T]) -> list[T]:
-        question = await self._ask(request, openflow.MultipartReply)
-        return [entry for entry in question.entries if isinstance(entry, kind)]
+        pending = await self._request(request, openflow.MultipartReply)
+        return [entry for entry in pending.entries if isinstance(entry, kind)]
 
     def _lose(self) -> None:
         if self._writer is not None:
             self._writer.close()
         self._writer = None
-        for question in self._questions.values():
-            if not question.answer.done():
-                question.answer.set_exception(Lost("the connection was lost"))
+        for pending in self._pending.values():
+            if not pending.reply.done():
+                pending.reply.set_exception(Lost("the connection was lost"))
         if self.connected:
             self.connected = False
             self._changed()

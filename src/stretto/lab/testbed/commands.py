@@ -1,6 +1,6 @@
-"""The commands to the controller of a testbed, their answers, and the client.
+"""The commands to the controller of a testbed, their replies, and the client.
 
-A command is one line of JSON over the socket `Plan.controller_socket`, with its name as `command`. The answer is one line too: the result
+A command is one line of JSON over the socket `Plan.controller_socket`, with its name as `command`. The reply is one line too: the result
 under `done`, or the reason why there is none under `error` (wrong use) or `failure`.
 """
 
@@ -18,38 +18,38 @@ from stretto.multicast.groups import Group
 from stretto.multicast.verification import Violation
 
 LONGEST_LINE_BYTES = 1 << 24
-_PATIENCE_S = 30.0
+_TIMEOUT_S = 30.0
 T = TypeVar("T")
 
 
 class SetDesign(msgspec.Struct, frozen=True, tag_field="command", tag="set_design", forbid_unknown_fields=True):
-    """Compile all groups under this design from now on. Answered by a `Change`."""
+    """Compile all groups under this design from now on. The reply is a `Change`."""
 
     design: Design
 
 
 class SetGroups(msgspec.Struct, frozen=True, tag_field="command", tag="set_groups", forbid_unknown_fields=True):
-    """Use these groups and no others from now on. Answered by a `Change`."""
+    """Use these groups and no others from now on. The reply is a `Change`."""
 
     groups: tuple[Group, ...]
 
 
 class Status(msgspec.Struct, frozen=True, tag_field="command", tag="status", forbid_unknown_fields=True):
-    """Answered by a `State`."""
+    """The reply is a `State`."""
 
 
 class Verify(msgspec.Struct, frozen=True, tag_field="command", tag="verify", forbid_unknown_fields=True):
-    """Compare the tables of all switches with the compiled ones. Answered by a `Verification`."""
+    """Compare the tables of all switches with the compiled ones. The reply is a `Verification`."""
 
 
 class Events(msgspec.Struct, frozen=True, tag_field="command", tag="events", forbid_unknown_fields=True):
-    """Answered by a list of the remembered changes with a number above `since`."""
+    """The reply is a list of the remembered changes with a number above `since`."""
 
     since: int = 0
 
 
 class Installed(msgspec.Struct, frozen=True, tag_field="command", tag="installed", forbid_unknown_fields=True):
-    """Answered by a list of the installed rules, as rows of `network.rules.rows`, with the packets that each has matched."""
+    """The reply is a list of the installed rules, as rows of `network.rules.rows`, with the packets that each has matched."""
 
 
 Command = SetDesign | SetGroups | Status | Verify | Events | Installed
@@ -119,7 +119,8 @@ class Verification(msgspec.Struct, frozen=True):
 class ControllerClient:
     """A client of the controller that listens at `path`. Each call returns when the switches have confirmed.
 
-    All calls raise ConfigurationError for invalid arguments, in which case nothing has changed, and StrettoError if no controller answers.
+    All calls raise ConfigurationError for invalid arguments, in which case nothing has changed, and StrettoError if the controller is
+    unreachable.
     """
 
     def __init__(self, path: Path) -> None:
@@ -152,16 +153,16 @@ class ControllerClient:
     def _ask(self, command: Command, kind: type[T]) -> T:
         try:
             with socket.socket(socket.AF_UNIX) as connection:
-                connection.settimeout(_PATIENCE_S)
+                connection.settimeout(_TIMEOUT_S)
                 connection.connect(str(self._path))
                 connection.sendall(msgspec.json.encode(command) + b"\n")
                 with connection.makefile("rb") as lines:
                     line = lines.readline(LONGEST_LINE_BYTES)
         except OSError as error:
             raise StrettoError(f"cannot reach the controller at {self._path}: {error.strerror or error}") from None
-        answer = msgspec.json.decode(line or b'{"failure": "it has exited"}', type=dict[str, msgspec.Raw])
-        if "error" in answer:
-            raise ConfigurationError(msgspec.json.decode(answer["error"], type=str))
-        if "failure" in answer:
-            raise StrettoError(f"controller: {msgspec.json.decode(answer['failure'], type=str)}")
-        return msgspec.json.decode(answer["done"], type=kind)
+        reply = msgspec.json.decode(line or b'{"failure": "it has exited"}', type=dict[str, msgspec.Raw])
+        if "error" in reply:
+            raise ConfigurationError(msgspec.json.decode(reply["error"], type=str))
+        if "failure" in reply:
+            raise StrettoError(f"controller: {msgspec.json.decode(reply['failure'], type=str)}")
+        return msgspec.json.decode(reply["done"], type=kind)

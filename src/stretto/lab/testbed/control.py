@@ -31,8 +31,8 @@ from stretto.multicast.topology import split_end
 from stretto.multicast.verification import verify
 
 _FIRST_DESIGN = Design("serialised")
-_PATIENCE_S = 5.0
-_GLANCE_S = 0.005
+_CONNECT_TIMEOUT_S = 5.0
+_POLL_INTERVAL_S = 0.005
 _REMEMBERED = 1_000
 
 
@@ -52,20 +52,20 @@ class TestbedController:
         self._changes: deque[Change] = deque(maxlen=_REMEMBERED)
         self._changing = asyncio.Lock()
         self._noticed_ns = 0
-        self._news = asyncio.Event()
+        self._switches_changed = asyncio.Event()
 
     async def run(self, ready: asyncio.Event) -> None:
         """Control the switches until cancelled. `ready` is set when all switches that were found have their tables."""
         async with asyncio.TaskGroup() as tasks:
             for channel in self._channels.values():
                 tasks.create_task(channel.run())
-            deadline = time.monotonic() + _PATIENCE_S
+            deadline = time.monotonic() + _CONNECT_TIMEOUT_S
             while time.monotonic() < deadline and not all(channel.connected for channel in self._channels.values()):
-                await asyncio.sleep(_GLANCE_S)
+                await asyncio.sleep(_POLL_INTERVAL_S)
             self._on_change()
             while True:
-                await self._news.wait()
-                self._news.clear()
+                await self._switches_changed.wait()
+                self._switches_changed.clear()
                 await self._follow_failures()
                 ready.set()
 
@@ -128,9 +128,9 @@ class TestbedController:
 
     def _on_change(self) -> None:
         """Note that a connection or a port has changed."""
-        if not self._news.is_set():
+        if not self._switches_changed.is_set():
             self._noticed_ns = time.monotonic_ns()
-            self._news.set()
+            self._switches_changed.set()
 
     def _failed(self) -> set[str]:
         """The switches that are not connected, and the links that are down at either end (by their first ends)."""

@@ -50,21 +50,21 @@ class Arrivals:
         self._run = run
         self._group = socket.inet_aton(group)
         self._flow = flow.tolist()
-        self._stamps: dict[int, int] = {}
+        self._timestamps: dict[int, int] = {}
         self.ignored: Counter[str] = Counter()
 
     def __len__(self) -> int:
-        return len(self._stamps)
+        return len(self._timestamps)
 
-    def take(self, datagram: bytes, stamp_ns: int) -> None:
+    def take(self, datagram: bytes, timestamp_ns: int) -> None:
         """Record a datagram that arrived at that time, or the reason why it is not a message of this run."""
         number = self._number_in(datagram)
         if isinstance(number, str):
             self.ignored[number] += 1
-        elif number in self._stamps:
+        elif number in self._timestamps:
             self.ignored["a second copy"] += 1
         else:
-            self._stamps[number] = stamp_ns
+            self._timestamps[number] = timestamp_ns
 
     def times_ps(self, start_ns: int) -> Times:
         """The arrival time of each message, in picoseconds since `start_ns`; NEVER if it did not arrive.
@@ -72,10 +72,10 @@ class Arrivals:
         Times strictly increase in the order of the socket: messages with equal kernel timestamps get times one picosecond apart.
         """
         times = np.full(len(self._flow), NEVER)
-        if self._stamps:
-            rank = np.arange(len(self._stamps))
-            stamps = (np.fromiter(self._stamps.values(), np.int64) - start_ns) * _PS_PER_NS
-            times[np.fromiter(self._stamps, np.int64)] = np.maximum.accumulate(stamps - rank) + rank
+        if self._timestamps:
+            rank = np.arange(len(self._timestamps))
+            stamps = (np.fromiter(self._timestamps.values(), np.int64) - start_ns) * _PS_PER_NS
+            times[np.fromiter(self._timestamps, np.int64)] = np.maximum.accumulate(stamps - rank) + rank
         return times
 
     def _number_in(self, datagram: bytes) -> int | str:

@@ -107,8 +107,8 @@ class Exchange:
         )
 
     def _stamp_ns(self, extras: list[tuple[int, int, bytes]]) -> int:
-        ((_, _, stamp),) = extras
-        seconds, nanoseconds = _TIMESPEC.unpack(stamp)
+        ((_, _, timestamp),) = extras
+        seconds, nanoseconds = _TIMESPEC.unpack(timestamp)
         return int(seconds) * 1_000_000_000 + int(nanoseconds) - self._wall_ns
 
 

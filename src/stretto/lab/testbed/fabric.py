@@ -103,7 +103,7 @@ class Fabric:
         return netns.entered(self.plan.namespace(node))
 
     def up(self, progress: Progress = lambda what: None) -> Literal["made", "mended", "unchanged"]:
-        """Make the testbed, or bring back what is missing of it. Returns what was done.
+        """Create the testbed, or repair an incomplete one. Returns the action taken.
 
         Raises NoNetwork or ConfigurationError if this machine does not allow it, TestbedFailure if its names are taken or if it exists with
         another topology or scale. If this is interrupted, nothing new is left behind.
@@ -115,7 +115,7 @@ class Fabric:
                 self._refuse_if_different(made)
                 if self.status().healthy:
                     return "unchanged"
-                if self._mend(made, progress):
+                if self._repair(made, progress):
                     return "mended"
             if made is not None:
                 progress("removing what is left of it")
@@ -135,8 +135,8 @@ class Fabric:
             rate_bps = wiring.rate_bps(self.plan, cable.upper, cable.upper_port, self.scale)
             cables.append(CableStatus(cable.name, state, (cable.upper, cable.lower), rate_bps))
         addresses = {host: self.plan.address(host) for host in self.plan.topology.hosts}
-        place, controller = str(self.plan.directory), self._controller.pid
-        return Status(self.plan.name, place, self.scale, made.complete, controller, switches, cables, addresses)
+        directory, controller = str(self.plan.directory), self._controller.pid
+        return Status(self.plan.name, directory, self.scale, made.complete, controller, switches, cables, addresses)
 
     def kill(self, what: str) -> bool:
         """Cut the power of a switch, or cut a link. The neighbours' ports lose their carrier. Returns False if it was killed already.
@@ -213,7 +213,7 @@ class Fabric:
             netns.configure(plan.namespace(host), wiring.host(plan, host))
 
     def _start_controller(self) -> None:
-        """Start the controller unless it runs, and wait until it answers.
+        """Start the controller unless it runs, and wait until it replies.
 
         It has the same real-time priority as the switches, because a real controller has its own machine.
         """
@@ -222,7 +222,7 @@ class Fabric:
             self._controller.start([*priority, sys.executable, "-m", "stretto", "testbed", "controller", "--name", self.plan.name])
         self._controller.wait_for_socket()
 
-    def _mend(self, made: Record, progress: Progress) -> bool:
+    def _repair(self, made: Record, progress: Progress) -> bool:
         """Bring back killed parts and dead processes. Returns False if that does not suffice."""
         progress("restarting what is down")
         made.killed = []

@@ -65,7 +65,7 @@ class Interruption(msgspec.Struct, frozen=True):
     """One event, `killed` or `revived`, and its effects.
 
     `command_ms` is how long the command took. `noticed_ms`, `computed_ms` and `confirmed_ms` are the times of the controller's first
-    notice, its last computation, and the last confirmation by a switch. They count only rounds that changed a flow, because other ports
+    detection, its last computation, and the last confirmation by a switch. They count only rounds that changed a flow, because other ports
     report the same failure later. They are None, and `roots` is empty, if there was no such round. `overtaken` is the share of out-of-order
     messages among those sent from the event to the confirmation, and `overtaken_after` among those sent after that.
     """

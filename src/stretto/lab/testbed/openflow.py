@@ -158,7 +158,7 @@ class EchoRequest(Message, frozen=True):
 
 
 class EchoReply(Message, frozen=True):
-    """The answer to an EchoRequest, with the same data."""
+    """The reply to an EchoRequest, with the same data."""
 
     KIND = 3
     data: bytes = b""
@@ -259,13 +259,13 @@ class MultipartReply(Message, frozen=True):
 
 
 class BarrierRequest(Message, frozen=True):
-    """Is answered when all earlier messages have been processed."""
+    """The switch replies once it has processed all earlier messages."""
 
     KIND = 20
 
 
 class BarrierReply(Message, frozen=True):
-    """The answer to a BarrierRequest."""
+    """The reply to a BarrierRequest."""
 
     KIND = 21
 

@@ -47,7 +47,8 @@ REAL_TIME = ("chrt", "--rr", "10")
 
 
 def missing() -> list[str]:
-    """What this machine lacks, each with its remedy. Kernel features are tried only if nothing else is missing, because that needs root."""
+    """The missing requirements, each with its remedy. Kernel features are tried only if nothing else is missing, because that needs
+    root."""
     lacks = [] if os.geteuid() == 0 else ["root (use sudo)"]
     packages: dict[str, list[str]] = {}
     for tool, package in TOOLS.items():

@@ -45,11 +45,11 @@ class Process:
             time.sleep(_PAUSE_SECONDS)
 
     def kill(self) -> None:
-        """Kill the process, without waiting for its end."""
+        """Kill the process, without waiting for it to exit."""
         self._pid_file.signal(signal.SIGKILL)
 
     def wait(self) -> None:
-        """Wait until the process has ended."""
+        """Wait until the process has exited."""
         self._pid_file.wait(_END_SECONDS)
 
     def last_line(self) -> str:

@@ -37,7 +37,7 @@ class Record(msgspec.Struct, forbid_unknown_fields=True):
     killed: list[str] = []
 
     def save(self, directory: Path) -> None:
-        """Write the record atomically, replacing the former one."""
+        """Write the record atomically, replacing the previous one."""
         unfinished = directory / _UNFINISHED
         unfinished.write_bytes(msgspec.json.encode(self))
         unfinished.rename(directory / _FILE)
@@ -74,9 +74,9 @@ def locked(directory: Path) -> Iterator[None]:
         (directory / _UNFINISHED).unlink(missing_ok=True)
         yield
     finally:
-        for place in (directory, directory.parent):
+        for path in (directory, directory.parent):
             with suppress(OSError):  # it is not empty
-                place.rmdir()
+                path.rmdir()
         os.close(descriptor)
 
 

@@ -31,7 +31,7 @@ from stretto.lab.testbed.plan import Plan
 WATCHED_NS = 100_000
 """How long before a message is due the sender stops sleeping. Timers are late by about this much."""
 _PRIORITY = 5
-_ANSWER_SECONDS = 20.0
+_REPLY_TIMEOUT_S = 20.0
 
 
 class TrafficFailure(StrettoError):
@@ -86,9 +86,9 @@ class Sender:
 
 @contextmanager
 def sender(sends: Sends, period_ns: int | None = None) -> Iterator[Sender]:
-    """A sender that is ready to start, and that is ended with the context.
+    """A sender that is ready to start, and that is stopped with the context.
 
-    With a `period_ns` it repeats the datagrams with that period until it is ended. Such datagrams are load, so their times are not exact.
+    With a `period_ns` it repeats the datagrams with that period until it is stopped. Such datagrams are load, so their times are not exact.
     """
     spawn = multiprocessing.get_context("spawn")
     ours, theirs = spawn.Pipe()
@@ -100,7 +100,7 @@ def sender(sends: Sends, period_ns: int | None = None) -> Iterator[Sender]:
         theirs.close()
         with suppress(BrokenPipeError):  # the process has died, which _receive reports
             ours.send(replace(sends, sockets=()))
-        _receive(ours, _ANSWER_SECONDS)
+        _receive(ours, _REPLY_TIMEOUT_S)
         yield Sender(ours)
     finally:
         end([process])
@@ -134,7 +134,7 @@ def _send(pipe: Connection, sockets: tuple[socket.socket, ...], period_ns: int |
             _send_all(sends, start_ns, watched_ns)
         pipe.send(sent_ns)
     except (EOFError, BrokenPipeError):
-        pass  # the parent process has ended
+        pass  # the parent process has exited
 
 
 def _send_all(sends: Sends, start_ns: int, watched_ns: int) -> NDArray[np.int64]:

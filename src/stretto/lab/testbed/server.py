@@ -1,4 +1,4 @@
-"""The process of the controller, which controls the switches and answers commands."""
+"""The process of the controller, which controls the switches and serves commands."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ async def serve(plan: Plan) -> None:
     Raises ConfigurationError if a switch has too many ports, StrettoError if another controller uses the socket.
     """
     controller = TestbedController(plan)
-    ready, ended = asyncio.Event(), asyncio.Event()
+    ready, stopped = asyncio.Event(), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
+        asyncio.get_running_loop().add_signal_handler(number, stopped.set)
 
     async def converse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, ValueError), contextlib.closing(writer):  # ValueError: the line is too long
             while line := await reader.readline():
-                writer.write(msgspec.json.encode(await _answer(controller, line)) + b"\n")
+                writer.write(msgspec.json.encode(await _reply_to(controller, line)) + b"\n")
                 await writer.drain()
 
     async def listen() -> None:
         await ready.wait()
         plan.controller_socket.unlink(missing_ok=True)
         async with await asyncio.start_unix_server(converse, plan.controller_socket, limit=LONGEST_LINE_BYTES):
-            await ended.wait()
+            await stopped.wait()
         plan.controller_socket.unlink(missing_ok=True)
 
     await _refuse_second_controller(plan)
@@ -54,7 +54,7 @@ async def _refuse_second_controller(plan: Plan) -> None:
         raise StrettoError(f"another controller already listens at {plan.controller_socket}")
 
 
-async def _answer(controller: TestbedController, line: bytes) -> dict[str, Any]:
+async def _reply_to(controller: TestbedController, line: bytes) -> dict[str, Any]:
     try:
         return {"done": await _carry_out(controller, msgspec.json.decode(line, type=Command))}
     except (msgspec.DecodeError, ConfigurationError) as error:

@@ -57,7 +57,7 @@ class Switch:
             self._run(self._daemon, [*priority, "ovs-vswitchd", database, "--disable-system"])
 
     def configure(self) -> subprocess.Popen[bytes]:
-        """The third step: configure the bridge and its ports. Returns the command, which ends with status 0 when the switch has them."""
+        """The third step: configure the bridge and its ports. Returns the command, which exits with status 0 when the switch has them."""
         command = ["ovs-vsctl", f"--db=unix:{self._plan.database_socket(self.name)}", f"--timeout={_CONFIGURE_SECONDS}"]
         command += ["--may-exist", "add-br", BRIDGE, "--", "set", "bridge", BRIDGE, *_SETTINGS]
         command += ["--", "--id=@none", "create", "qos", "type=linux-noop"]  # keep the existing queues
@@ -67,11 +67,11 @@ class Switch:
         return self._configuration.start(command)
 
     def kill(self) -> None:
-        """Kill the forwarding process, and with it all rules. Does not wait for its end."""
+        """Kill the forwarding process, and with it all rules. Does not wait for it to exit."""
         self._daemon.kill()
 
     def wait(self) -> None:
-        """Wait until the forwarding process has ended."""
+        """Wait until the forwarding process has exited."""
         self._daemon.wait()
 
     def complaint(self) -> str:

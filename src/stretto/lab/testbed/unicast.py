@@ -19,7 +19,7 @@ def ports_towards(routes: Routes) -> dict[str, dict[str, int]]:
         ports[rack[0]][host] = rack[1]
         before = routes.shortest(rack[0])
         for switch, mine in ports.items():
-            place = next((place for place in ((switch, False), (switch, True)) if before.get(place)), None)
-            if switch != rack[0] and place is not None:
-                mine[host] = choose(f"unicast|{host}", [Hop(hop.peer_port, previous[0], hop.port) for previous, hop in before[place]]).port
+            state = next((state for state in ((switch, False), (switch, True)) if before.get(state)), None)
+            if switch != rack[0] and state is not None:
+                mine[host] = choose(f"unicast|{host}", [Hop(hop.peer_port, previous[0], hop.port) for previous, hop in before[state]]).port
     return ports

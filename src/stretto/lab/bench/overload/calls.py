@@ -22,13 +22,13 @@ class Call(NamedTuple):
     ended_s: float
     outcome: Outcome
 
-    def is_answered_within(self, seconds: float) -> bool:
+    def succeeded_within(self, seconds: float) -> bool:
         """Whether it succeeded at most this long after it was due."""
         return self.outcome == "answered" and self.ended_s - self.due_s <= seconds
 
 
-def answer_times(calls: Sequence[Call]) -> list[float]:
-    """When calls succeeded, in ascending order."""
+def reply_times(calls: Sequence[Call]) -> list[float]:
+    """The completion times of successful calls, in ascending order."""
     return sorted(call.ended_s for call in calls if call.outcome == "answered")
 
 
@@ -38,21 +38,21 @@ def outcomes(calls: Sequence[Call]) -> dict[Outcome, int]:
 
 
 def throughput(calls: Sequence[Call]) -> float:
-    """Answers per second of a closed loop, up to its last answer."""
-    times = answer_times(calls)
+    """Replies per second of a closed loop, up to its last reply."""
+    times = reply_times(calls)
     return len(times) / times[-1] if times else 0.0
 
 
 def longest_stall_s(calls: Sequence[Call], until_s: float) -> float:
-    """The longest time without an answer, from the start of the load to `until_s`."""
-    times = [0.0, *(time_s for time_s in answer_times(calls) if time_s < until_s), until_s]
+    """The longest time without a reply, from the start of the load to `until_s`."""
+    times = [0.0, *(time_s for time_s in reply_times(calls) if time_s < until_s), until_s]
     return max(later - earlier for earlier, later in pairwise(times))
 
 
 def steady_state(calls: Sequence[Call], seconds: float, timeout_s: float) -> dict[str, Any]:
-    """The figures of the second half of a load of `seconds`. An answer that took longer than `timeout_s` is no goodput."""
+    """The figures of the second half of a load of `seconds`. A reply that took longer than `timeout_s` does not count as goodput."""
     half_s = seconds / 2
-    good = [call for call in calls if half_s <= call.ended_s < seconds and call.is_answered_within(timeout_s)]
+    good = [call for call in calls if half_s <= call.ended_s < seconds and call.succeeded_within(timeout_s)]
     return {
         "offered_ops_s": sum(half_s <= call.began_s < seconds for call in calls) / half_s,
         "goodput_ops_s": len(good) / half_s,
@@ -62,5 +62,5 @@ def steady_state(calls: Sequence[Call], seconds: float, timeout_s: float) -> dic
 
 def recovery_s(calls: Sequence[Call], from_s: float, until_s: float) -> float | None:
     """The time after `from_s` from which all calls were prompt. None unless that held for the last quarter of the time up to `until_s`."""
-    last_slow_s = max([from_s, *(call.due_s for call in calls if not call.is_answered_within(PROMPT_S))])
+    last_slow_s = max([from_s, *(call.due_s for call in calls if not call.succeeded_within(PROMPT_S))])
     return last_slow_s - from_s if until_s - last_slow_s >= (until_s - from_s) / 4 else None

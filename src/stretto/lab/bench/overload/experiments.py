@@ -16,7 +16,7 @@ from stretto.core.config import ClusterConfig, Durability, Limits, Timeouts
 from stretto.lab.bench import simulated_overload
 from stretto.lab.bench.clients import LoadFailure
 from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
-from stretto.lab.bench.overload.calls import Call, answer_times, longest_stall_s, outcomes, recovery_s, steady_state, throughput
+from stretto.lab.bench.overload.calls import Call, longest_stall_s, outcomes, recovery_s, reply_times, steady_state, throughput
 from stretto.lab.bench.overload.clients import ApiClient, Client, RedisClient
 from stretto.lab.bench.overload.generators import CLIENTS_EACH, Generators
 from stretto.lab.bench.overload.loads import Phase, closed_loop, gathered, open_loop, probe
@@ -67,9 +67,9 @@ class _Trial:
         self._config = config
 
     def capacity_ops_s(self) -> float:
-        """The throughput of one client in a closed loop, once the cluster answers promptly; 0 if no call succeeds."""
+        """The throughput of one client in a closed loop, once the cluster replies promptly; 0 if no call succeeds."""
         seconds = self._settings.capacity_s
-        self.generators.run("waiting for a prompt answer", None, probe)
+        self.generators.run("waiting for a prompt reply", None, probe)
         load = partial(closed_loop, clients=1, tasks_each=_CAPACITY_TASKS, seconds=seconds)
         [calls] = self.generators.run("measuring the capacity", seconds, load)
         return throughput(calls)
@@ -84,7 +84,7 @@ class _Trial:
         return capacity, list(chain(*self.generators.run("offering load", sum(phase.seconds for phase in phases), *shares)))
 
     def views(self) -> dict[str, int | None]:
-        """The changes of leader, and the last view, which also counts reconciliations and failed attempts. None if no replica answers."""
+        """The changes of leader, and the last view, which also counts reconciliations and failed attempts. None if no replica replies."""
         replies = [metrics_or_none(self._config, index, self._settings.timeout_s) for index in range(self._config.n)]
         return {name: max((metrics[name] for metrics in replies if metrics), default=None) for name in ("view_changes", "view")}
 
@@ -157,7 +157,7 @@ def spike(settings: Settings, progress: Progress) -> dict[str, Any]:
 
 
 def greedy(settings: Settings, progress: Progress) -> dict[str, Any]:
-    """The longest time for which a client gets no answer, while another process gathers many calls."""
+    """The longest time for which a client gets no reply, while another process gathers many calls."""
     seconds = 2 * settings.timeout_s
     load = partial(gathered, calls=settings.greedy_calls, cpu_ms=_GREEDY_CPU_MS)
     with _trial(settings, settings.config(), progress) as trial:
@@ -166,10 +166,10 @@ def greedy(settings: Settings, progress: Progress) -> dict[str, Any]:
 
 
 def large_values(settings: Settings, progress: Progress) -> dict[str, Any]:
-    """How soon another client gets an answer after a burst of 1 MB writes; None if it gets none."""
+    """How soon another client gets a reply after a burst of 1 MB writes; None if it gets none."""
     seconds = settings.burst_s
     burst = [partial(closed_loop, clients=CLIENTS_EACH, tasks_each=4, seconds=seconds, value_bytes=_LARGE_BYTES)] * _GENERATORS
     with _trial(settings, settings.config(max_request_bytes=_LARGE_REQUEST_BYTES), progress, _GENERATORS + 1) as trial:
         *writes, probes = trial.generators.run("writing 1 MB values", seconds, *burst, partial(probe, from_s=seconds, until_s=seconds))
-        answers = answer_times(probes)
-        return {"first_answer_s": answers[0] - seconds if answers else None, "calls": outcomes(list(chain(*writes))), **trial.views()}
+        replies = reply_times(probes)
+        return {"first_answer_s": replies[0] - seconds if replies else None, "calls": outcomes(list(chain(*writes))), **trial.views()}

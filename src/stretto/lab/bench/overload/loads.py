@@ -92,10 +92,10 @@ async def warm_up(caller: Caller) -> None:
 
 
 async def probe(caller: Caller, *, from_s: float = 0, until_s: float = 0) -> None:
-    """Make one empty call after another. After `until_s`, stop at the first prompt answer, or give up after MAX_PROBE_S."""
+    """Make one empty call after another. After `until_s`, stop at the first prompt reply, or give up after MAX_PROBE_S."""
     await caller.wait_until(from_s)
     while caller.now_s < until_s + MAX_PROBE_S:
         call = await caller.call(caller.clients[0], caller.now_s, cpu_ms=0)
-        if call.ended_s >= until_s and call.is_answered_within(PROMPT_S):
+        if call.ended_s >= until_s and call.succeeded_within(PROMPT_S):
             return
         await asyncio.sleep(_PROBE_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""`stretto bench --against`, `--keys` and `--against-order`: two source trees, clusters or orders, by turns."""
+"""`stretto bench --against`, `--keys` and `--against-order`: a paired comparison of checkouts, clusters or orders."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
         if other_order is not None:
             sides = own_side()._replace(order=options["order"]), own_side()._replace(order=other_order)
         elif other is None:
-            ring = Path(directory, "ring")
-            write_keys(ring, new_keyring())
-            sides = own_side(ring), own_side()
+            keyring = Path(directory, "keyring")
+            write_keys(keyring, new_keyring())
+            sides = own_side(keyring), own_side()
         else:
             sides = own_side(), other
         if options["turns"]:

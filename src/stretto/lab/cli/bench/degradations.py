@@ -1,4 +1,4 @@
-"""`stretto bench --degrade`: what kinds of weather cost."""
+"""`stretto bench --degrade`: the cost of each degradation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _show(found: list[dict[str, Any]]) -> None:
 
 
 def _row(figures: dict[str, Any]) -> dict[str, Any]:
-    """What a person wants to see of a measurement in some weather."""
+    """The table row of one degradation."""
     latency, syncs = figures["latency_us"], {}
     if figures["durability"] == "disk":
         syncs = {"sync ms": number(figures["sync_ms"], 1), "calls a sync": number(figures["calls_per_sync"], 2)}

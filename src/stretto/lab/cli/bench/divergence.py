@@ -1,4 +1,4 @@
-"""`stretto bench --differ`: how long until a replica whose state differs is found out."""
+"""`stretto bench --differ`: the time to detect a divergent replica."""
 
 from __future__ import annotations
 

@@ -18,8 +18,8 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     sides = {"put": own_side()}
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         if options["with_keys"]:
-            write_keys(Path(directory, "ring"), new_keyring())
-            sides["put with keys"] = own_side(Path(directory, "ring"))
+            write_keys(Path(directory, "keyring"), new_keyring())
+            sides["put with keys"] = own_side(Path(directory, "keyring"))
         if options["against"] is not None:
             sides[f"put of {options['against']}"] = Side(source_of(options["against"]))
         return compare(sides, options["pairs"], progress, options["profile"])

@@ -1,4 +1,4 @@
-"""`stretto bench --overload`: what a cluster completes when it is offered more than it can do."""
+"""`stretto bench --overload`: a cluster's goodput under loads above its capacity."""
 
 from __future__ import annotations
 
@@ -125,8 +125,8 @@ def _operations(costs: dict[str, Any], key: str) -> str:
 
 def _result(part: dict[str, Any], key: str) -> str:
     time = "not within the run" if part[key] is None else f"{part[key]:.1f} s"
-    answered = f"{part['calls'].get('answered', 0):,} of {sum(part['calls'].values()):,} calls answered"
-    return f"{time} ({answered}; view changes: {number(part['view_changes'])})"
+    succeeded = f"{part['calls'].get('answered', 0):,} of {sum(part['calls'].values()):,} calls succeeded"
+    return f"{time} ({succeeded}; view changes: {number(part['view_changes'])})"
 
 
 OVERLOAD = Measurement(

@@ -1,4 +1,4 @@
-"""`stretto bench --items`: what large states cost."""
+"""`stretto bench --items`: the costs of large states."""
 
 from __future__ import annotations
 

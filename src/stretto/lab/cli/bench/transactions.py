@@ -8,7 +8,7 @@ from stretto.cli.output import Progress, print_table
 from stretto.lab.cli.bench.measurement import OF_CLUSTER, Measurement, Options
 
 WORKLOADS = ("retwis", *(f"ycsb-{letter}" for letter in "abcdef"), "tpcb")
-"""See `stretto.lab.bench.mixes`."""
+"""The names in `stretto.lab.bench.mixes.MIXES`."""
 
 
 def _measure(options: Options, progress: Progress) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""`stretto network rules`: what the switches are given."""
+"""`stretto network rules`: the forwarding rules of the switches."""
 
 from __future__ import annotations
 

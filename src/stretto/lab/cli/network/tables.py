@@ -1,4 +1,4 @@
-"""Rules, and paths that are missing, as people read them."""
+"""Tables of rules and of missing paths."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from stretto.cli.console import Console
 
 _NAMED = 4
-"""How many senders a line names."""
+"""The maximum number of senders named in a line."""
 
 
 def flat_rule(line: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""`stretto network verify`: do the rules of a design do what the design promises?"""
+"""`stretto network verify`: check a design's rules against its guarantees."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from stretto.multicast.topologies import named
 from stretto.multicast.verification import Violation, verify
 
 _SHOWN = 20
-"""How many violations are printed for people."""
+"""The maximum number of violations printed without --json."""
 
 
 @click.command()

@@ -43,7 +43,7 @@ def ready(name: str, topology: str | None, scale: float | None) -> Iterator[tupl
 
 
 def controller_of(name: str) -> tuple[Fabric, ControllerClient]:
-    """The testbed of that name, and what talks to its controller."""
+    """The testbed of that name, and a client of its controller."""
     from stretto.lab.testbed.commands import ControllerClient
     from stretto.lab.testbed.fabric import Fabric
 

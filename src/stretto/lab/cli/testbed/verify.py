@@ -1,4 +1,4 @@
-"""`stretto testbed verify`: do the switches hold what was compiled for them?"""
+"""`stretto testbed verify`: compare the installed rules with the compiled ones."""
 
 from __future__ import annotations
 

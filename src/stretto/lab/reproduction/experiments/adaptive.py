@@ -25,7 +25,7 @@ _TROUBLES: dict[str, dict[str, int]] = {"none": {}, "one dead": {"dead": 1}, "on
 _PERIOD_NS, _REORDERED, _FEW_SESSIONS = 150_000_000, 0.05, 4
 _SESSIONS_EACH = 64
 _ZERO = 1e-4
-"""Where a rate of 0 is drawn, on an axis that is logarithmic."""
+"""The position of a rate of 0 on a logarithmic axis."""
 _DELAY_US = (IN_ORDER.transit.base_ns + IN_ORDER.transit.spread_ns) / 1e3
 """The mean time that a message takes between two simulated machines."""
 
@@ -99,7 +99,7 @@ def _in_trouble(rows: Rows) -> Finding:
 
 
 def _flapping(rows: Rows) -> Finding:
-    """How often the slow path becomes active in one bad spell."""
+    """How often the slow path becomes active in one bad period."""
     mine = rows.where(part=_PERIODS, protocol=_ADAPTIVE)
     times = mine.spread("activations_per_bad_spell")[1]
     share = mine.median("slow_path_share")
@@ -109,7 +109,7 @@ def _flapping(rows: Rows) -> Finding:
 
 
 def _periods(rows: Rows) -> Finding:
-    """Its throughput divided by that of batched Paxos, over good and bad spells."""
+    """Its throughput divided by that of batched Paxos, over good and bad periods."""
     ours, theirs = (rows.where(part=_PERIODS, protocol=name) for name in (_ADAPTIVE, _BATCHED))
     ratio = ours.median("throughput_ops_s") / theirs.median("throughput_ops_s")
     good, bad = (ours.median(name) / theirs.median(name) for name in ("good_ops_s", "bad_ops_s"))
@@ -183,7 +183,7 @@ def _table(rows: Rows, name: str, title: str, columns: dict[str, Callable[[Rows]
         for values in product(*(rows.values(column) for column in by)):
             some = rows.where(protocol=protocol, **dict(zip(by, values, strict=True)))
             if some:
-                table.append((label_of(protocol), *map(_text_of, values), *(tell(some) for tell in columns.values())))
+                table.append((label_of(protocol), *map(_text_of, values), *(cell_of(some) for cell_of in columns.values())))
     names = (column.replace("_", " ") for column in by)
     return Table(name, title, ("protocol", *names, *columns), tuple(table), note) if table else None
 

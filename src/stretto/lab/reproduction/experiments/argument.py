@@ -21,12 +21,12 @@ from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 
 _PROTOTYPE = Costs(3_000, 2_000, 3_000, 2_000, datagram_messages=1)
-"""A machine that answers 100,000 requests a second, each in a datagram of its own: the throughput that the paper reports."""
+"""A machine that serves 100,000 requests a second, each in a datagram of its own: the throughput that the paper reports."""
 _CLIENT = Costs(receive_message_ns=10_000, send_message_ns=10_000, datagram_messages=1)
 _HOP = Links(transit=Delay("constant", 35_000), skew=Delay("constant"))
 """These two are chosen so that latencies are near those of the paper. The greatest throughput does not depend on them."""
 _DEAR_NS = 1_000_000
-"""How much longer messages take between replicas, in nanoseconds, for a reconciliation to cost the 5 ms that the paper's figures imply."""
+"""The extra delay between replicas, in nanoseconds, that makes a reconciliation cost the 5 ms that the paper's figures imply."""
 
 TOPOLOGY, _TRAFFIC, RATE = "testbed(pod_gbps=1)", 0.03, 60_000
 _DESIGNS = ("plain", "topology_aware", "serialised")

@@ -52,14 +52,14 @@ def _one_message_each(spec: SimulationSpec) -> SimulationSpec:
 # From rows to numbers
 
 
-def _most(rows: Rows, protocol: str, datagrams: str = SHARED) -> Rows:
+def _at_peak(rows: Rows, protocol: str, datagrams: str = SHARED) -> Rows:
     """The rows with the number of sessions at which the throughput of a protocol is greatest."""
     return rows.where(protocol=protocol, datagrams=datagrams).best("throughput_ops_s", by="sessions")
 
 
 def throughput(rows: Rows, protocol: str, datagrams: str = SHARED) -> float:
     """The maximum throughput of a protocol, in operations per second. Raises Missing."""
-    return _most(rows, protocol, datagrams).median("throughput_ops_s")
+    return _at_peak(rows, protocol, datagrams).median("throughput_ops_s")
 
 
 def latency_us(rows: Rows, protocol: str, datagrams: str = SHARED) -> float:
@@ -69,7 +69,7 @@ def latency_us(rows: Rows, protocol: str, datagrams: str = SHARED) -> float:
 
 def _leader(rows: Rows, protocol: str, datagrams: str) -> tuple[float, float, float]:
     """The work of the leader for one operation at the highest throughput: messages, datagrams, microseconds of processor time."""
-    most = _most(rows, protocol, datagrams)
+    most = _at_peak(rows, protocol, datagrams)
 
     def both_directions(unit: str) -> float:
         return sum(most.median(f"{unit}_per_op.leader.{direction}") for direction in ("received", "sent"))
@@ -79,7 +79,7 @@ def _leader(rows: Rows, protocol: str, datagrams: str) -> tuple[float, float, fl
 
 def _busy(rows: Rows, protocol: str, datagrams: str) -> float:
     """The share of time that the leader works. At most 1: the last work that it is charged for may end after the measured part."""
-    return min(1.0, _most(rows, protocol, datagrams).median("utilisation.leader"))
+    return min(1.0, _at_peak(rows, protocol, datagrams).median("utilisation.leader"))
 
 
 def _explained(rows: Rows, one: str, other: str, datagrams: str) -> str:

@@ -204,11 +204,11 @@ def _choice(rows: Rows, note: str) -> Chart | None:
     lines = []
     for order in _ORDERS:
         points = []
-        for place, name in enumerate(names):
+        for index, name in enumerate(names):
             medians = {each: rows.where(order=each, network=name) for each in _ORDERS}
             if all(medians.values()):
                 latency = {each: some.median("latency_us.p50") for each, some in medians.items()}
-                points.append((float(place), latency[order] / min(latency["arrival"], latency["deadline"])))
+                points.append((float(index), latency[order] / min(latency["arrival"], latency["deadline"])))
         lines.append(Line(order, tuple(points)) if points else None)
     x = Axis("how far apart the copies of a multicast arrive", names=tuple(name.replace(", ", ",\n") for name in names))
     return chart_or_none(
@@ -245,11 +245,11 @@ def _show(rows: Rows) -> Iterator[Chart | Table | None]:
 
 def _show_ways(rows: Rows) -> Iterator[Chart | Table | None]:
     """Which way of ordering has the greatest throughput, by the jitter of hosts and the number of client machines."""
-    places = [(jitter, clients) for clients in sorted(rows.values("clients")) for jitter in sorted(rows.values("jitter_us"))]
+    settings = [(jitter, clients) for clients in sorted(rows.values("clients")) for jitter in sorted(rows.values("jitter_us"))]
     found = {
-        way: [rows.where(way=way, jitter_us=jitter, clients=clients).median("throughput_ops_s") for jitter, clients in places]
+        way: [rows.where(way=way, jitter_us=jitter, clients=clients).median("throughput_ops_s") for jitter, clients in settings]
         for way in rows.values("way")
-        if all(rows.where(way=way, jitter_us=jitter, clients=clients) for jitter, clients in places)
+        if all(rows.where(way=way, jitter_us=jitter, clients=clients) for jitter, clients in settings)
     }
     if not found:
         return
@@ -265,8 +265,8 @@ def _show_ways(rows: Rows) -> Iterator[Chart | Table | None]:
     title, speed = f"Which way of ordering wins where: {most} client machines", Axis("operations a second", least=0)
     yield chart_or_none("deadlines-ways", title, Axis("mean jitter of hosts, us"), speed, lines, note)
     table = [
-        (clients, jitter, *(f"{speeds[place]:,.0f}" for speeds in found.values()), label_of(max(found, key=lambda way: found[way][place])))
-        for place, (jitter, clients) in enumerate(places)
+        (clients, jitter, *(f"{speeds[index]:,.0f}" for speeds in found.values()), label_of(max(found, key=lambda way: found[way][index])))
+        for index, (jitter, clients) in enumerate(settings)
     ]
     columns = ("client machines", "jitter, us", *map(label_of, found), "best")
     yield Table("deadlines-by-way", "Which way of ordering wins where, in operations a second", columns, tuple(table), note)
