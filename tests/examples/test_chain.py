@@ -22,7 +22,7 @@ CLIENT = 1 << 20
 REQUEST = Request(CLIENT, OPEN_SESSION, 7, 0, 0, ())
 
 
-def test_the_middle_passes_requests_down_and_what_is_stored_up() -> None:
+def test_middle_replica_forwards_requests_down_and_acknowledgements_up() -> None:
     port = RecordingPort(1, durable=True)
     replica = ChainReplica(port, CONFIG, 1, NullMachine(), BOOTSTRAP)
     replica.on_message(0, Append(2, REQUEST))
@@ -46,7 +46,7 @@ def test_a_replica_without_its_records_stops() -> None:
     assert port.stopped == "this replica has lost its data and cannot rejoin"
 
 
-def test_the_tail_answers_and_lost_messages_are_sent_again() -> None:
+def test_tail_replies_and_lost_messages_are_retransmitted() -> None:
     stage = Stage(CHAIN, 3, NullMachine, durable=True)
     handle = stage.call(stage.client(), b"x")
     stage.deliver(Request)

@@ -30,11 +30,11 @@ ARGUMENTS: dict[type[Service], Arguments] = {
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("service", ARGUMENTS, ids=lambda service: service.__name__)
-def test_it_can_be_replicated(service: type[Service]) -> None:
+def test_example_service_can_be_replicated(service: type[Service]) -> None:
     check_service(service, arguments=ARGUMENTS[service], max_examples=30)
 
 
-def test_a_lease_ends_by_itself_and_its_token_with_it() -> None:
+def test_lease_expiry_invalidates_its_token() -> None:
     lock = local(Lock)
     first = lock.acquire("Ada", 10)
     with pytest.raises(Held, match="Ada holds the lock"):

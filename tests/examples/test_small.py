@@ -19,7 +19,7 @@ CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7_000 + index) for index in ran
 CLIENT = 1 << 20
 
 
-def test_a_new_leader_goes_on_with_what_a_majority_has():
+def test_new_leader_keeps_the_entries_of_a_majority():
     stage = Stage(SMALL, 3, NullMachine, durable=True)
     client = stage.client()
     first = stage.call(client, b"a")
@@ -67,7 +67,7 @@ def searched(replica, bounds):
 
 
 @pytest.mark.thorough
-def test_every_order_of_a_small_world_is_right():
+def test_exhaustive_search_of_a_small_model_finds_no_violation():
     search = searched(SmallReplica, Bounds(clients=1, operations=1, views=1, timers=1, crashes=1))
     assert (search.exhausted, search.found) == (True, None)
 
@@ -83,5 +83,5 @@ class TakesFromLowerViews(SmallReplica):
 
 
 @pytest.mark.thorough
-def test_the_explorer_finds_a_replica_that_votes_and_goes_on():
+def test_explorer_finds_a_replica_that_stays_in_its_view_after_voting():
     assert searched(TakesFromLowerViews, Bounds(clients=1, operations=1, views=1, timers=2)).found is not None

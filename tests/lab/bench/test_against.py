@@ -85,7 +85,7 @@ def test_nodes_in_one_process(capsys: pytest.CaptureFixture[str], protocol: str)
 
 
 @pytest.mark.thorough
-def test_the_parts_of_a_turn_are_less_than_the_turn(capsys: pytest.CaptureFixture[str]) -> None:
+def test_parts_sum_to_less_than_the_loop_iteration(capsys: pytest.CaptureFixture[str]) -> None:
     figures = compare(capsys, "--turns", "--parts", "--pairs", "1", "--sessions", "7")["figures"]
     for role in ("replica", "client"):
         parts = [figures[f"{role}: {part}"]["this"] for part in turns.PARTS]
@@ -114,7 +114,7 @@ def test_each_order_has_its_own_clusters(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.thorough
-def test_turns_in_each_order(capsys: pytest.CaptureFixture[str]) -> None:
+def test_in_process_comparison_of_two_orders(capsys: pytest.CaptureFixture[str]) -> None:
     """With the order of arrival, nothing is held."""
     arguments = ["--order", "deadline", "--against-order", "arrival", "--turns", "--pairs", "1", "--sessions", "1"]
     assert run(["bench", *arguments, "--json"]) == 0
@@ -123,7 +123,7 @@ def test_turns_in_each_order(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
-def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_comparison_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "--against", str(HERE), "--turns", "--pairs", "1", "--protocol", "unreplicated"]) == 0
     output = capsys.readouterr().out
     for word in ("ratio", "replica_us_per_op", "client_us_per_op"):
@@ -152,7 +152,7 @@ def checkout(directory: Path) -> Path:
     return package
 
 
-def test_what_is_no_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigurationError, match="is not a checkout of stretto"):
         source_of(tmp_path)
     package = checkout(tmp_path)
@@ -196,7 +196,7 @@ def test_wrong_use(arguments: list[str], complaint: str, capsys: pytest.CaptureF
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("arguments", [["--turns", "--pairs", "10000"], ["--seconds", "600"]])
-def test_an_interrupt_ends_everything(tmp_path: Path, arguments: list[str], start_python: Callable[..., subprocess.Popen[str]]) -> None:
+def test_interrupt_stops_all_processes(tmp_path: Path, arguments: list[str], start_python: Callable[..., subprocess.Popen[str]]) -> None:
     command = ["-m", "stretto", "bench", "--against", str(HERE), *arguments]
     process = start_python(*command, env=os.environ | {"TMPDIR": str(tmp_path)})
     wait_for(lambda: len(alive(tmp_path)) >= 3, "bench and what it measures")

@@ -117,7 +117,7 @@ def test_a_killed_replica(capsys: pytest.CaptureFixture[str], target: str) -> No
 
 
 @pytest.mark.thorough
-def test_a_stopped_leader_is_missed_for_the_whole_timeout(capsys: pytest.CaptureFixture[str]) -> None:
+def test_frozen_leader_is_detected_only_after_the_timeout(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench_until(lambda figures: figures["view_changes"], capsys, "--kill", "leader", "--signal", "stop", "--sessions", "8")
     assert figures["kill"]["gap_ms"] > 40
 
@@ -193,7 +193,7 @@ def test_flame_graphs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.thorough
-def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bench_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", *SHORT, "--protocol", "unreplicated", "--repeat", "2", "--floor"]) == 0
     output = capsys.readouterr().out
     for word in ("unreplicated", "medians of 2 runs", "throughput", "p99", "latency floor", "processor time", "measured on"):
@@ -202,7 +202,7 @@ def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("protocol", "times"), all_if_thorough([("adaptive", 2), ("multipaxos", 1)], ("adaptive", 2)))
-def test_a_replica_whose_state_differs_is_found_out(capsys: pytest.CaptureFixture[str], protocol: str, times: int) -> None:
+def test_divergent_replica_is_detected(capsys: pytest.CaptureFixture[str], protocol: str, times: int) -> None:
     assert run(["bench", "--differ", "--sessions", "16", "--protocol", protocol, "--repeat", str(times), "--json"]) == 0
     figures = json.loads(capsys.readouterr().out)
     assert (figures["protocol"], figures["replicas"], figures["sessions"], len(figures["runs_ms"])) == (protocol, 3, 16, times)
@@ -210,7 +210,7 @@ def test_a_replica_whose_state_differs_is_found_out(capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.thorough
-def test_without_a_difference_nothing_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_divergence_benchmark_times_out_if_no_replica_diverges(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.bench.divergence._MARK", "STRETTO_NOBODY_LOOKS_FOR_THIS")
     monkeypatch.setattr("stretto.lab.bench.divergence._SECONDS", 1.0)
     with pytest.raises(StrettoError, match="replica 2 has diverged, but did not stop within 1 s"):
@@ -279,7 +279,7 @@ def test_without_a_cluster_nothing_can_be_measured(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.thorough
-def test_a_signal_ends_everything(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
+def test_signal_stops_all_processes(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     process = start_python("-m", "stretto", "bench", "--seconds", "600", env=os.environ | {"TMPDIR": str(tmp_path)})
     wait_for(lambda: len(alive(tmp_path)) >= 5, "bench, three replicas and a client")
     time.sleep(0.5)

@@ -12,7 +12,7 @@ SHORT = ("--seconds", "1", "--warm-up", "0.1", "--sessions", "8")
 
 
 @pytest.mark.thorough
-def test_the_same_cluster_is_measured_in_each_weather(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_same_cluster_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.bench.degradations.SESSIONS", 40)
     assert run(["bench", *SHORT, "--durability", "disk", "--degrade", "overload,cpu_quota,slow_disks", "--json"]) == 0
     fair, *bad = json.loads(capsys.readouterr().out)
@@ -43,7 +43,7 @@ def test_the_same_cluster_is_measured_in_each_weather(capsys: pytest.CaptureFixt
         (("--degrade", "overload", "--kill", "leader"), "--kill: does not apply to a comparison of degradations"),
     ],
 )
-def test_weather_that_cannot_be_measured_is_refused_in_one_line(
+def test_unsupported_degradation_is_refused_in_one_line(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], message: str
 ) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1_000)

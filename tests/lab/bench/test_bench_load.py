@@ -85,7 +85,7 @@ def test_latency_counts_from_when_an_operation_was_due_though_no_session_was_fre
     assert most_waited >= 44_000
 
 
-def test_operations_are_due_though_nothing_is_answered() -> None:
+def test_operations_become_due_without_replies() -> None:
     async def then(host: Host, load: OpenLoop) -> None:
         await until(lambda: len(host.calls) == 20)
         host.calls[3](RequestTimeout())
@@ -133,12 +133,12 @@ def test_the_seed_decides_the_gaps_and_each_process_has_its_own() -> None:
 
 
 @pytest.mark.parametrize("rate", [0.0, -1.0, float("nan"), float("inf"), 2e6])
-def test_a_rate_that_is_none_is_refused(rate: float) -> None:
+def test_invalid_rate_is_refused(rate: float) -> None:
     with pytest.raises(ConfigurationError, match="--rate"):
         Plan(rate_ops_s=rate).validate(CONFIG)
 
 
-def test_an_alarm_is_set_anew_or_rings_once() -> None:
+def test_alarm_can_be_reset_and_fires_once() -> None:
     async def main() -> list[int]:
         rang: list[int] = []
         alarm = Alarm(asyncio.get_running_loop(), lambda: rang.append(monotonic_ns()))

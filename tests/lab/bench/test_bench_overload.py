@@ -21,7 +21,7 @@ def call(due_s, latency_s=0.0, outcome="answered"):
     return Call(due_s, due_s, due_s + latency_s, outcome)
 
 
-def test_goodput_counts_only_timely_answers_in_the_second_half():
+def test_goodput_counts_only_timely_replies_in_the_second_half():
     early, late, failed, draining = call(1), call(11, 6), call(12, 1, "unknown"), call(19, 2)
     figures = steady_state([early, late, failed, draining, call(9, 2), call(15, 1)], seconds=20, timeout_s=5)
     assert figures == {"offered_ops_s": 0.4, "goodput_ops_s": 0.2, "median_latency_s": 1.5}
@@ -48,7 +48,7 @@ def test_arrivals_are_seeded_and_follow_the_rate_of_each_phase():
     assert sum(10 <= time_s < 11 for time_s in first) == pytest.approx(3_000, rel=0.1)
 
 
-def test_open_loop_does_not_wait_for_answers():
+def test_open_loop_does_not_wait_for_replies():
     class StalledClient:
         def __init__(self):
             self.outstanding = 0

@@ -21,6 +21,6 @@ def test_the_command_measures_ready_made_services(workload: str, calls: int, cap
     assert 0.5 < figures["ratio"] < 20
 
 
-def test_options_that_do_not_fit(capsys: pytest.CaptureFixture[str]) -> None:
+def test_incompatible_options_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "--workload", "locks", "--zipf", "0.5"]) == 2
     assert "--zipf: does not apply to locks and queues" in capsys.readouterr().err

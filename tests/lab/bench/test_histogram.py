@@ -38,7 +38,7 @@ def test_every_edge_of_a_bucket() -> None:
             assert value <= round(seen * 1e3) < value * (1 + 1 / 1024)
 
 
-def test_small_ones_and_the_greatest_are_exact() -> None:
+def test_small_latencies_and_the_maximum_are_exact() -> None:
     assert of([0, 1, 2_047]).percentiles_us([0.1, 0.5, 1.0]) == [0.0, 0.001, 2.047]
     assert of([7, 123_456_789]).summary_us()["max"] == 123_456.789
     assert of([LARGEST_NS + 5]).summary_us()["max"] == (LARGEST_NS + 5) / 1e3
@@ -48,7 +48,7 @@ def test_a_rank_that_is_whole_is_not_rounded_up() -> None:
     assert of(list(range(1, 1_001))).percentiles_us([0.999, 0.9, 0.99]) == [0.999, 0.9, 0.99]
 
 
-def test_of_none_there_is_none() -> None:
+def test_empty_histogram_has_no_percentiles() -> None:
     assert Histogram().summary_us() == {"p50": None, "p90": None, "p99": None, "p999": None, "max": None}
 
 

@@ -22,7 +22,7 @@ def test_local_workers_and_dask_agree() -> None:
     assert repr(alone) == repr(two) == repr(on_dask)
 
 
-def test_a_scheduler_that_is_not_there_is_said_so() -> None:
+def test_unreachable_scheduler_is_reported() -> None:
     pytest.importorskip("distributed")
     with pytest.raises(StrettoError, match="cannot reach a Dask scheduler"):
         list(sweep(SETTINGS, 1, "not-an-address"))

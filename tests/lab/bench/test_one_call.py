@@ -82,11 +82,11 @@ def test_the_samples_of_a_loop_in_python_are_in_the_interpreter(tmp_path):
         ("(/opt/python/lib/libc.so.6)", "other"),
     ],
 )
-def test_the_part_of_a_file(path, part):
+def test_samples_are_classified_by_file(path, part):
     assert sampling.part_of(path) == part
 
 
-def test_without_the_right_to_go_ahead_it_measures_all_the_same(monkeypatch):
+def test_measurement_works_without_real_time_priority(monkeypatch):
     def refuse(*_):
         raise PermissionError
 
@@ -104,6 +104,6 @@ def test_without_the_right_to_go_ahead_it_measures_all_the_same(monkeypatch):
         ("'--enable-shared'", "-fprofile-use", False),
     ],
 )
-def test_how_an_interpreter_was_built(monkeypatch, options, flags, is_so):
+def test_interpreter_optimisation_is_detected(monkeypatch, options, flags, is_so):
     monkeypatch.setattr("sysconfig.get_config_var", {"CONFIG_ARGS": options, "PGO_PROF_USE_FLAG": flags}.get)
     assert is_optimised() == is_so

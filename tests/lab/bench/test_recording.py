@@ -31,7 +31,7 @@ def recorded(ends: list[int], latencies: list[int], counted_at: tuple[int, ...] 
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_it_makes_no_difference_when_it_is_counted_and_by_how_many_processes(seed: int) -> None:
+def test_counts_do_not_depend_on_timing_or_the_number_of_processes(seed: int) -> None:
     random = np.random.default_rng(seed)
     ends = np.sort(random.integers(START - 100 * MS, END + 100 * MS, 300))
     latencies = random.integers(1, 1_000 * MS, 300)
@@ -63,12 +63,12 @@ def test_gaps_that_ended_before_are_left_out() -> None:
     assert timeline.longest_gap(999 * MS) == (1_000 * MS, 50 * MS)
 
 
-def test_what_is_put_aside_does_not_grow() -> None:
+def test_buffer_of_uncounted_operations_stays_bounded() -> None:
     recording = recorded(list(range(START, START + 1_000)), [5] * 1_000)
     assert len(recording.ended_ns) == len(recording.latency_ns) == 0
 
 
-def test_before_the_measurement_all_is_thrown_away() -> None:
+def test_operations_before_the_measurement_are_discarded() -> None:
     recording = Recording()
     recording.ended_ns.append(1)
     recording.latency_ns.append(1)

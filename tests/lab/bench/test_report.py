@@ -60,7 +60,7 @@ def test_a_percentile_is_the_nearest_rank() -> None:
     assert latencies(values) == {"p50": 20, "p90": 40, "p99": 40, "p999": 40, "max": 40}
 
 
-def test_only_what_ends_in_the_measured_time_counts() -> None:
+def test_only_operations_completed_in_the_measured_time_count() -> None:
     figures = figures_of(Plan(seconds=2), CONFIG, measurement([client_run([-1, 0, 500, 1_999]), client_run([1_000, 2_000, 2_500])]))
     assert figures["operations"] == 4
     assert figures["throughput_ops_s"] == 2.0
@@ -90,7 +90,7 @@ def test_counters_become_rates_by_the_process_s_own_clock() -> None:
     assert figures["datagrams_per_op"] == 0.1
 
 
-def test_what_concerns_the_group_is_counted_once() -> None:
+def test_cluster_wide_events_are_counted_once() -> None:
     figures = figures_of(Plan(seconds=2), CONFIG, measurement([client_run([1])]))
     assert figures["reconciliations"] == 4
     assert figures["reconciliations_per_s"] == 2.0
@@ -105,7 +105,7 @@ def test_the_leader_is_that_of_the_highest_view() -> None:
     assert figures_of(Plan(seconds=2), CONFIG, measurement([client_run([1])]))["leader"] == 1
 
 
-def test_a_kill_is_followed_by_its_gap() -> None:
+def test_kill_reports_the_gap_in_service() -> None:
     clients = [client_run([100, 600, 990, 1_070, 1_080], 1.5, 1_000), client_run([1_090, 1_900], 2, 1_000)]
     kill = figures_of(Plan(seconds=2), CONFIG, measurement(clients, Kill("leader", 1, 11_000 * MS)))["kill"]
     assert kill["at_ms"] == 1_000.0
@@ -116,7 +116,7 @@ def test_a_kill_is_followed_by_its_gap() -> None:
     assert kill["latency_us"]["p99"] == 2.0
 
 
-def test_a_restart_is_followed_by_its_return() -> None:
+def test_restart_reports_the_recovery_time() -> None:
     def back(kill: Kill) -> float | None:
         figure: float | None = figures_of(Plan(seconds=2), CONFIG, measurement([client_run([100])], kill))["kill"]["back_in_service_ms"]
         return figure

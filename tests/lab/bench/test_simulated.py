@@ -28,7 +28,7 @@ def measured(spec: SimulationSpec, **options: Any) -> dict[str, Any]:
     return measure_simulated(spec, catalog.protocol(spec.protocol), **options)
 
 
-def test_one_call_at_a_time_costs_what_was_said() -> None:
+def test_sequential_calls_are_charged_the_configured_costs() -> None:
     figures = measured(spec_of("unreplicated", 1, 1))
     assert figures["operations"] >= 300
     assert figures["messages_per_op"]["follower"] is None
@@ -39,7 +39,7 @@ def test_one_call_at_a_time_costs_what_was_said() -> None:
     assert 0.1 < figures["utilisation"]["leader"] < 0.3
 
 
-def test_the_same_again_and_not_with_another_seed() -> None:
+def test_figures_are_determined_by_the_seed() -> None:
     spec = spec_of(links=Links())
     assert measured(spec) == measured(spec)
     assert measured(spec) != measured(msgspec.structs.replace(spec, seed=1))
@@ -77,7 +77,7 @@ def test_multicasts_that_are_held_back_make_replicas_differ() -> None:
     assert measured(spec_of(sessions=16))["reconciliations_per_s"] == 0
 
 
-def test_the_sweep_goes_past_the_most_and_ends() -> None:
+def test_sweep_stops_after_passing_peak_throughput() -> None:
     throughput = {1: 10, 2: 20, 4: 35, 8: 35.5, 16: 40, 32: 40.1, 64: 39, 128: 80}
     seen = list(saturate(lambda sessions: {"throughput_ops_s": throughput[sessions]}))
     assert [figures["throughput_ops_s"] for figures in seen] == [10, 20, 35, 35.5, 40, 40.1, 39]

@@ -27,7 +27,7 @@ def test_an_error_of_the_work_is_raised(workers: int) -> None:
 
 
 @pytest.mark.thorough
-def test_a_cluster_gives_the_same() -> None:
+def test_dask_cluster_gives_the_same_results() -> None:
     distributed = pytest.importorskip("distributed")
     where = {"protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": "127.0.0.1:0"}
     with distributed.LocalCluster(n_workers=1, processes=False, **where) as cluster:

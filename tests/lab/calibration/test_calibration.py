@@ -73,7 +73,7 @@ def test_the_fit_finds_the_costs_that_samples_are_made_of() -> None:
     assert 0.01 < quality.rms < 0.1
 
 
-def test_what_loads_cannot_tell_apart_is_divided_in_the_proportions_of_the_microbenchmarks() -> None:
+def test_inseparable_costs_are_split_as_in_the_microbenchmarks() -> None:
     samples = [sample(b, b * d, b * d * m, b * d * m) for b in (10, 100) for d in (1, 4) for m in (1, 64)]
     found, _ = fit(samples, Microbenchmarks(1_000, 2_000, receive_message_ns=300, send_message_ns=100, execute_ns=600))
     assert found["execute_ns"] == pytest.approx(2 * found["receive_message_ns of speculative"], rel=0.1)
@@ -92,7 +92,7 @@ def test_microbenchmarks_are_measured() -> None:
     assert microbenchmarks.execute_ns > microbenchmarks.send_message_ns
 
 
-def test_a_file_is_what_was_saved(tmp_path: Path) -> None:
+def test_costs_file_round_trips(tmp_path: Path) -> None:
     costs.save(FILE, tmp_path / "costs.json")
     assert costs.load(tmp_path / "costs.json") == FILE
     assert FILE.of(SimulationSpec("speculative")).costs == COSTS
@@ -114,7 +114,7 @@ def test_a_file_is_what_was_saved(tmp_path: Path) -> None:
         ({"speed": 1}, "costs.json: Object contains unknown field `speed`"),
     ],
 )
-def test_a_file_that_is_wrong(change: dict[str, Any], message: str, tmp_path: Path) -> None:
+def test_invalid_costs_file_is_refused(change: dict[str, Any], message: str, tmp_path: Path) -> None:
     file = tmp_path / "costs.json"
     costs.save(FILE, file)
     file.write_text(json.dumps(json.loads(file.read_bytes()) | change))
@@ -141,7 +141,7 @@ def test_wrong_use_is_one_line_and_status_2(arguments: list[str], message: str, 
     assert printed.err.count("\n") == 1
 
 
-def test_simulated_machines_spend_what_the_file_says(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_simulated_machines_are_charged_the_costs_in_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "costs.json"
     costs.save(FILE, file)
     simulate = ["simulate", "--protocol", "unreplicated", "--sessions", "1", "--operations", "50", "--json"]
@@ -155,7 +155,7 @@ def test_simulated_machines_spend_what_the_file_says(tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.thorough
-def test_processes_that_share_cores_are_simulated_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_charges_for_shared_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     load = Load("unreplicated", 1)
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0, 1})
     alone = simulated(load, FILE, 1)["leader"]["cpu_us"]

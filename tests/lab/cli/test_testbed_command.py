@@ -43,7 +43,9 @@ def test_wrong_use_is_one_line(capsys: pytest.CaptureFixture[str], arguments: li
 
 
 @pytest.mark.parametrize("arguments", [["up"], ["down"], ["status"], ["kill", "root0"], ["revive", "root0"]])
-def test_without_root_it_says_so(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arguments: list[str]) -> None:
+def test_missing_root_privileges_are_reported(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arguments: list[str]
+) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert run(["testbed", *arguments, "--name", NAME]) == 1
     assert "root" in capsys.readouterr().err
@@ -52,7 +54,7 @@ def test_without_root_it_says_so(capsys: pytest.CaptureFixture[str], monkeypatch
 @pytest.mark.thorough
 @pytest.mark.usefixtures("root")
 @pytest.mark.xdist_group("testbed")
-def test_up_look_kill_revive_down(capsys: pytest.CaptureFixture[str]) -> None:
+def test_up_status_kill_revive_down(capsys: pytest.CaptureFixture[str]) -> None:
     def stretto(*arguments: str) -> tuple[int, str]:
         status = run(["testbed", *arguments, "--name", NAME])
         return status, capsys.readouterr().out

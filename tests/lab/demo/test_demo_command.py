@@ -68,7 +68,7 @@ def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> Non
 
 
 @pytest.mark.thorough
-def test_it_ends_with_protocols_and_designs_side_by_side(
+def test_demo_ends_with_a_comparison_of_protocols_and_designs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("stretto.catalog.protocol_names", lambda: ("speculative", "unreplicated"))
@@ -98,7 +98,7 @@ def test_the_table_of_designs_is_labelled_as_simulated(capsys: pytest.CaptureFix
     assert text.endswith("topology-aware 1.25% 5,000 10 2,000 30 2.5x 12 clients")
 
 
-def test_a_protocol_that_cannot_be_measured_is_named_and_the_others_are(
+def test_failed_protocol_is_reported_and_the_others_are_measured(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def measured(plan: Plan, config: ClusterConfig, progress: object) -> dict[str, Any]:
@@ -135,7 +135,7 @@ def test_a_picture_that_cannot_be_drawn_is_refused_at_once(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_it_ends_what_it_started_when_it_is_interrupted(
+def test_interrupted_demo_stops_its_processes(
     tmp_path: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
     demo = start_python("-m", "stretto", "demo", "--seconds", "600", env=os.environ | {"TMPDIR": str(tmp_path)})

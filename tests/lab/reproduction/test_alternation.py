@@ -23,7 +23,7 @@ def samples(active: str, rates: tuple[int, ...] = (9, 9, 2, 1, 2, 1)) -> list[Sa
     return found
 
 
-def test_the_first_two_spells_do_not_count() -> None:
+def test_first_two_periods_do_not_count() -> None:
     figures = figures_of(samples("....xxxx..........xx...x"), PERIOD_NS)
     assert figures["operations"] == 4 * (2 + 1 + 2 + 1)
     assert figures["good_ops_s"] == 2_000
@@ -31,7 +31,7 @@ def test_the_first_two_spells_do_not_count() -> None:
     assert figures["throughput_ops_s"] == 1_500
 
 
-def test_times_are_from_the_beginning_of_the_spell() -> None:
+def test_times_count_from_the_start_of_the_period() -> None:
     figures = figures_of(samples("....xxxxx....xxxxx...xxx"), PERIOD_NS)
     assert figures["slow_path_after_ms"] == 2
     assert figures["fast_path_after_ms"] == 2.5
@@ -39,7 +39,7 @@ def test_times_are_from_the_beginning_of_the_spell() -> None:
     assert figures["activations_per_bad_spell"] == 1
 
 
-def test_beginning_again_within_a_spell_is_flapping() -> None:
+def test_reactivation_within_a_period_is_flapping() -> None:
     assert figures_of(samples("............x.x.......x."), PERIOD_NS)["activations_per_bad_spell"] == 1.5
 
 
@@ -48,12 +48,12 @@ def test_a_protocol_that_never_adapts_has_no_times() -> None:
     assert figures["slow_path_after_ms"] is figures["fast_path_after_ms"] is None
 
 
-def test_a_spell_that_was_cut_short_does_not_count() -> None:
+def test_incomplete_period_does_not_count() -> None:
     assert figures_of(samples("." * 22), PERIOD_NS)["operations"] == 4 * (2 + 1 + 2)
 
 
 @pytest.mark.parametrize("protocol", ["adaptive", "speculative"])
-def test_bad_spells_are_bad(protocol: str) -> None:
+def test_bad_periods_lower_throughput(protocol: str) -> None:
     costs = Costs(1_000, 500, 1_000, 500)
     links = Links(IN_ORDER.transit, IN_ORDER.skew, loss=0.3, spell_ns=10_000_000)
     spec = SimulationSpec(protocol, clients=4, links=links, fault_ns=60_000_000, seed=1, costs=costs, client_costs=costs)

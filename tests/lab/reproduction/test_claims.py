@@ -44,7 +44,7 @@ def test_rules(rule: Rule, ours: float, outcome: Outcome) -> None:
     assert rule.judge(ours) == outcome
 
 
-def test_the_words_of_a_rule_have_its_bounds() -> None:
+def test_rule_description_includes_its_bounds() -> None:
     assert AtLeast(2.6).words == "reproduced from 2.34 on, partly if above 1.05, else not"
     assert AtMost(0.6).words == "reproduced up to 0.66, partly if below 0.95, else not"
     assert "factor of 3 of 0.001, partly within 10" in Near(1e-3, 3, 10).words
@@ -88,7 +88,7 @@ def find(module: Any, name: str, rows: list[dict[str, Any]]) -> Finding:
     return found
 
 
-def test_throughput_is_compared_where_each_protocol_does_most() -> None:
+def test_peak_throughputs_are_compared() -> None:
     most = {"speculative": {1: 10, 32: 300, 128: 200}, "multipaxos": {1: 5, 32: 90, 128: 100}}
     rows = [
         simulated(protocol, sessions, ops, datagrams=datagrams)
@@ -183,7 +183,7 @@ def held_to(rate: float, ours: float, theirs: float) -> list[dict[str, Any]]:
     return [disturbed(rate, "adaptive", ours), disturbed(rate, "multipaxos-batched", theirs)]
 
 
-def test_the_worst_rate_counts_of_those_that_it_is_held_to() -> None:
+def test_verdict_uses_the_worst_applicable_rate() -> None:
     rows = [*held_to(0.0, 3, 2), *held_to(0.01, 1.8, 2), *held_to(0.2, 2, 2), *held_to(0.5, 1, 2)]
     found = find(disorder, "adaptive-reorder-throughput", rows)
     assert found.value == pytest.approx(0.9)
@@ -221,7 +221,7 @@ def killed(target: str, after: float, gap_ms: float) -> dict[str, Any]:
     return {"part": "killed", "killed": target} | whole | {"kill.at_ms": 1_000.0, "kill.throughput_ops_s": after, "kill.gap_ms": gap_ms}
 
 
-def test_what_is_left_after_a_death_is_counted_from_the_gap_on() -> None:
+def test_throughput_after_a_kill_excludes_the_gap() -> None:
     rows = [killed("leader", 720, 100), killed("follower", 950, 50)]
     assert find(adaptive, "adaptive-goes-on", rows).value == pytest.approx(0.8)
     assert find(adaptive, "adaptive-gap", rows).value == 100

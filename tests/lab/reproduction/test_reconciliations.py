@@ -52,7 +52,7 @@ def test_reconciliations_are_seen_where_order_is_lost() -> None:
     assert found["messages_per_reconciliation"] >= 6
 
 
-def test_there_are_none_in_order() -> None:
+def test_ordered_network_causes_no_reconciliations() -> None:
     found = measure(IN_ORDER)
     assert found["reconciliations"] == 0
     assert found["duration_us"] is found["divergence"] is found["rolled_back_per_reconciliation"] is None

@@ -78,7 +78,7 @@ def read(html: str) -> _Reader:
     return reader
 
 
-def test_it_needs_nothing_else(html: str) -> None:
+def test_report_is_self_contained(html: str) -> None:
     reader = read(html)
     assert not reader.tags & {"script", "link", "img", "iframe", "object"}
     assert {link.partition(":")[0] for link in reader.links if not link.startswith("#")} == {"data"}
@@ -86,7 +86,7 @@ def test_it_needs_nothing_else(html: str) -> None:
     assert "url(h" not in html
 
 
-def test_every_link_leads_somewhere_and_no_name_is_given_twice(html: str) -> None:
+def test_links_resolve_and_ids_are_unique(html: str) -> None:
     reader = read(html)
     assert len(set(reader.ids)) == len(reader.ids)
     assert {link[1:] for link in reader.links if link.startswith("#")} <= set(reader.ids)
@@ -95,7 +95,7 @@ def test_every_link_leads_somewhere_and_no_name_is_given_twice(html: str) -> Non
         assert names in reader.ids
 
 
-def test_it_has_claims_with_verdicts_reasons_and_rules(html: str) -> None:
+def test_report_has_claims_with_verdicts_reasons_and_rules(html: str) -> None:
     assert "“It is fast.”" in html
     assert 'It is small. <span class="soft">(in our words)</span>' in html
     assert "1 reproduced" in html
@@ -108,7 +108,7 @@ def test_it_has_claims_with_verdicts_reasons_and_rules(html: str) -> None:
     assert html.index("reproduced</h2>") < html.index("An experiment</h2>") < html.index("Method</h2>")
 
 
-def test_it_has_failures_commands_machine_and_costs(html: str) -> None:
+def test_report_has_failures_commands_machine_and_costs(html: str) -> None:
     assert "1 of 2 points failed" in html
     assert "Stalled: &lt;nothing&gt;" in html
     assert "stretto simulate --seed 2" in html

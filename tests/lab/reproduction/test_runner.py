@@ -89,7 +89,7 @@ def test_a_line_that_was_cut_short_is_run_again(tmp_path: Path) -> None:
     assert run(tmp_path)[0].jobs == []
 
 
-def test_a_file_that_is_none_of_ours_is_refused(tmp_path: Path) -> None:
+def test_foreign_results_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text("not a row\n")
     with pytest.raises(ConfigurationError, match="line 1 is not a row"):
         RowFile(tmp_path, fresh=False)
@@ -115,7 +115,7 @@ def test_every_point_of_every_experiment_makes_sense_and_can_be_repeated() -> No
                     point.spec.validate()
 
 
-def test_there_is_time_for_all_of_it() -> None:
+def test_estimated_duration_is_within_the_budget() -> None:
     """The plan, on two workers of the usual speed, keeps to its time."""
     from stretto.lab.reproduction import experiments
     from stretto.lab.reproduction.experiment import protocols

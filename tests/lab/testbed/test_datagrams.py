@@ -32,7 +32,7 @@ def test_nothing_arrived() -> None:
     assert arrivals().times_ps(0).tolist() == [NEVER] * 4
 
 
-def test_everything_else_is_ignored_with_its_reason() -> None:
+def test_foreign_datagrams_are_ignored_with_a_reason() -> None:
     mine = arrivals()
     mine.take(message(1), 5)
     for datagram in (
