@@ -1,4 +1,4 @@
-"""The examples of docs/batteries.md run as they stand there, on a real cluster whose leader is killed."""
+"""The examples of docs/reference/batteries.md run as they stand there, on a real cluster whose leader is killed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from stretto.testing import local
 
 pytestmark = pytest.mark.xdist_group("pages")
 
-PAGE = (Path(__file__).parents[2] / "docs" / "batteries.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "batteries.md").read_text(encoding="utf-8")
 [SERVICES, *EXAMPLES] = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 
 
@@ -45,5 +45,5 @@ def test_the_examples_run_though_the_leader_dies(struck: int, processes: Start) 
             if number == struck:
                 started.children[started.metrics(1)["leader"]].kill()
             with suppress(Enough):
-                exec(example, {"cluster": cluster, "write_report": done.append, "send": end, "follow": end})
-    assert done == [1, "on paper", 5, [], ["10.0.0.7:25"], b"to: ...", "200", "the record 'color' has version 2, not 1", b"green"]
+                exec(example, {"cluster": cluster, "write_report": done.append, "follow": end})
+    assert done == ["on paper", 4, [], ["10.0.0.7:25"], "200", "the record 'color' has version 2, not 1", b"green"]

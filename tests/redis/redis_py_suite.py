@@ -1,4 +1,4 @@
-"""Runs the tests of redis-py on a gateway of three replicas. Exit status 1 if one fails for a reason that docs/redis.md does not give.
+"""Runs the tests of redis-py on a gateway of three replicas. Exit status 1 if one fails for a reason that the manual does not give.
 
     python tests/redis/redis_py_suite.py [--protocol 2] [--real] [options of pytest, such as -k pubsub]
 
@@ -43,7 +43,7 @@ KNOWN = {
     "ZRANGE": r"test_zrangestore",
     "CLUSTER": r"rejects_regular_command_after_ssubscribe",
 }
-"""Why tests fail: the command of which docs/redis.md says that it differs or is unknown, and the names of these tests as a pattern."""
+"""Why tests fail: the command of which the manual says that it differs or is unknown, and the names of these tests as a pattern."""
 
 
 def fetch(folder):

@@ -10,7 +10,7 @@ from oracle import Connection, running_server
 from redis_py_suite import KNOWN
 
 DOCS = Path(__file__).parents[2] / "docs"
-WRITTEN = (DOCS / "redis.md").read_text(encoding="utf-8")
+WRITTEN = (DOCS / "reference" / "redis.md").read_text(encoding="utf-8")
 NEWER = {"WAITAOF"}
 """Commands of Redis 7.2 that Redis 7.0 does not have."""
 

@@ -22,7 +22,7 @@ _LITTLE_CONTENTION = 0.5
 _RECORDS = 100_000
 _PROTOCOL = "adaptive"
 
-_STORE = Paper("Stretto", "The store over many groups that comes with Stretto: docs/transactions.md. There is no paper; this is its goal.")
+_STORE = Paper("Stretto", "The store over many groups that comes with Stretto. There is no paper; this is its goal.")
 
 
 def _points(scope: Scope) -> Iterator[AnyPoint]:

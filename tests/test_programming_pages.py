@@ -1,0 +1,152 @@
+"""Runs the README, the tutorial and the how-to pages for programs as they are written."""
+
+import os
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+import stretto
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.net.ports import free_ports
+from waiting import wait_for
+
+ROOT = Path(__file__).parent.parent
+
+
+def page(name):
+    return (ROOT / "docs" / f"{name}.md").read_text(encoding="utf-8")
+
+
+def blocks(text):
+    """The language and the code of each block, including those in numbered steps."""
+    return [(language, dedent(code)) for language, code in re.findall(r"^ *```(\w+)\n(.*?)^ *```$", text, re.MULTILINE | re.DOTALL)]
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Reader:
+    """Follows pages in the current directory."""
+
+    def __init__(self, start_stretto):
+        self._start = start_stretto
+
+    def follow(self, text):
+        """Save the files, run the commands, and compare any output that is shown. Returns the output of the `sh` blocks."""
+        output = []
+        for language, code in blocks(text):
+            if language == "python":
+                Path(re.match(r"# (\w+\.py)\n", code)[1]).write_text(code, encoding="utf-8")
+            elif language == "console":
+                commands = re.findall(r"^\$ (.*)", code, re.MULTILINE)
+                assert "".join(f"$ {command}\n{self.run(command)}" for command in commands) == code
+            else:
+                output += map(self.run, code.splitlines())
+        return output
+
+    def run(self, command):
+        """Return the output of a command, which must succeed. A server that ends in `&` runs until the end of the test."""
+        program, *arguments = shlex.split(command)
+        if command.endswith("&"):
+            self._start(*arguments[:-1])
+            if listener := re.search(r"--listen \S+:(\d+)", command):
+                wait_for(lambda: is_listening(int(listener[1])), f"{command} listens")
+            return ""
+        if program == "stretto":
+            process = self._start(*arguments)
+            output, errors = process.communicate(timeout=120)
+        else:
+            process = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=120)
+            output, errors = process.stdout, process.stderr
+        assert process.returncode == 0, f"{command}\n{output}{errors}"
+        return output
+
+
+@pytest.fixture
+def reader(tmp_path, monkeypatch, start_stretto):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    yield Reader(start_stretto)
+    for file in tmp_path.rglob("cluster.toml"):
+        LocalCluster(file.parent).stop()
+
+
+@pytest.fixture
+def old_redis(tmp_path):
+    """The port of a real Redis."""
+    if shutil.which("redis-server") is None:
+        pytest.skip("redis-server is not installed: apt-get install redis-server")
+    [port] = free_ports("127.0.0.1", 1)
+    with subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--port", str(port)], cwd=tmp_path, stdout=subprocess.DEVNULL) as server:
+        try:
+            wait_for(lambda: is_listening(port), "Redis listens")
+            yield port
+        finally:
+            server.kill()
+
+
+def test_readme_and_front_page(reader):
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    example = readme[readme.index("```python") :]
+    reader.follow(example)
+    assert blocks(page("index")) == blocks(example)[:1]
+
+
+def test_client_reference(reader, capsys):
+    reader.run("stretto cluster init")
+    reader.run("stretto cluster up")
+    *programs, pipeline = (code for _, code in blocks(page("reference/client")))
+    names = {}
+    for program in programs:
+        exec(program, names)
+        assert capsys.readouterr().out == "b'hello'\n"
+    with stretto.connect("cluster.toml") as names["cluster"]:
+        exec(pipeline, names)
+    assert names["results"] == [None] * 1_000
+
+
+@pytest.mark.thorough
+def test_tutorial_and_the_pages_that_continue_it(reader):
+    _installation, tutorial = page("tutorial").split("## 2.")
+    reader.follow(tutorial)
+    [port] = free_ports("127.0.0.1", 1)
+    reader.follow(page("how-to/events").replace("7003", str(port)))
+    reader.follow(page("how-to/test-a-service"))
+    assert "4 passed" in reader.run("python -m pytest -q")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", ["handle-errors", "locks", "queues"])
+def test_how_to(reader, name):
+    text = page(f"how-to/{name}")
+    assert "```console" in text
+    reader.follow(text)
+
+
+@pytest.mark.thorough
+def test_transactions_and_repair(reader):
+    reader.follow(page("how-to/transactions"))
+    reader.run("stretto backup make south.backup --config south/cluster.toml")
+    reader.run("stretto cluster down south")
+    reader.run("stretto cluster up south --restore south.backup")
+    preview, repair = reader.follow(page("how-to/repair-a-store"))
+    assert "backup" in preview
+    assert repair.startswith(preview)
+    assert reader.run("python transfer.py") == "(70, 60)\n"
+
+
+@pytest.mark.thorough
+def test_move_from_redis(old_redis, reader):
+    reader.run(f"redis-cli -p {old_redis} MSET a 1 b 2")
+    [port] = free_ports("127.0.0.1", 1)
+    text = page("how-to/move-from-redis").replace("6380", str(port)).replace("old-server:6379", f"127.0.0.1:{old_redis}")
+    assert reader.follow(text)[-1] == "2\n"
