@@ -1,7 +1,8 @@
-"""Build the sdist and the wheel, install each into an environment of its own, and use it from an empty directory. Run by `make dist-check`.
+"""Install the wheel, the sdist and a git URL, each into its own environment, and use them outside the checkout. Run by `make dist-check`.
 
-The wheel is built from the sdist, with a C compiler; the sdist is installed as on a machine that has none. Neither is given an extra.
-The wheel gets the lowest allowed versions of its dependencies. The sdist is also installed on the newest Python of conda-forge.
+The wheel is built from the sdist, with a C compiler; the sdist is installed as on a machine that has none. None is given an extra.
+The wheel gets the lowest allowed versions of its dependencies. The git URL, which has only committed changes, is installed on
+the newest Python of conda-forge.
 """
 
 from __future__ import annotations
@@ -82,9 +83,11 @@ def check_readme(binaries: Path, folder: Path) -> None:
         sys.exit(f"in {folder}, the example's output differs from the README:\n{output}")
 
 
-def check(distribution: Path, where: Path, *pins: str, batched: bool, python: str | Path = sys.executable, **environment: str) -> None:
+def check(
+    distribution: str | Path, where: Path, *pins: str, batched: bool, python: str | Path = sys.executable, **environment: str
+) -> None:
     """Install a distribution and `pins` below `where` and use it. `batched`: whether the C extension must be there."""
-    print("checking", distribution.name, "with", run(python, "--version", cwd=ROOT).strip(), *pins, flush=True)
+    print("checking", where.name, "with", run(python, "--version", cwd=ROOT).strip(), *pins, flush=True)
     began = time.monotonic()
     empty = where / "empty"
     empty.mkdir(parents=True)
@@ -101,7 +104,7 @@ def check(distribution: Path, where: Path, *pins: str, batched: bool, python: st
     sizes = [path.stat().st_size for package in packages for path in package.rglob("*") if path.is_file()]
     form = "with" if batched else "without"
     seconds = time.monotonic() - began
-    print(f"{distribution.name}: {version} works {form} the C extension; {sum(sizes) / 1e6:.0f} MB with its dependencies; {seconds:.0f} s")
+    print(f"{where.name}: {version} works {form} the C extension; {sum(sizes) / 1e6:.0f} MB with its dependencies; {seconds:.0f} s")
 
 
 def main() -> None:
@@ -113,11 +116,16 @@ def main() -> None:
         check(wheel, there / "wheel", *lowest_requirements(), batched=True)
         # pip's cache may hold a wheel of this sdist that was built with the compiler.
         check(sdist, there / "sdist", batched=False, CC="false", PIP_NO_CACHE_DIR="1")
+        python = Path(sys.executable)
         if shutil.which("micromamba"):
             run("micromamba", "create", "--yes", "--prefix", there / "conda", "--channel", "conda-forge", "python", cwd=there)
-            check(sdist, there / "newest", batched=True, python=there / "conda" / "bin" / "python")
+            python = there / "conda" / "bin" / "python"
         else:
             print("skipped the newest Python: micromamba, which installs it, is not on the PATH")
+        if (ROOT / ".git").exists():
+            check(f"stretto @ git+{ROOT.resolve().as_uri()}", there / "git", batched=True, python=python)
+        else:
+            print(f"skipped the git URL and the newest Python: {ROOT} is not a git checkout")
 
 
 if __name__ == "__main__":
