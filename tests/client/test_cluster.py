@@ -304,7 +304,7 @@ def test_an_asynchronous_cluster_after_close() -> None:
         await asyncio.sleep(0)
         await client.close()
         await client.close()
-        with pytest.raises(OutcomeUnknown, match=r"outstanding when .*it was closed"):
+        with pytest.raises(OutcomeUnknown, match=r"call was outstanding .*it was closed"):
             await call
         with pytest.raises(ClusterClosed, match="it was closed; connect again"):
             await client.execute(b"")

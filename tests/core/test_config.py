@@ -147,7 +147,7 @@ def test_chosen_settings_that_contradict_each_other_are_refused(relation):
 
 def test_a_file_with_settings_that_contradict_each_other_is_refused(tmp_path):
     with pytest.raises(
-        ConfigurationError, match=r"cluster.toml: timeouts.leader_timeout_ms: 60 contradicts sync_interval_ms = 50; at least 100"
+        ConfigurationError, match=r"cluster.toml: timeouts.leader_timeout_ms: 60 contradicts sync_interval_ms = 50; use at least 100"
     ):
         read(tmp_path, GOOD.replace("sync_interval_ms = 2.5", "sync_interval_ms = 50\nleader_timeout_ms = 60"))
 
