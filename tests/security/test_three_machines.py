@@ -27,7 +27,7 @@ def test_a_stranger_on_the_network_achieves_nothing(network: Network, tmp_path: 
     timeouts = Timeouts(request_timeout_ms=60_000)
     config = ClusterConfig(members, "speculative", multicast=Multicast(GROUP, PORT), timeouts=timeouts)  # its clients always multicast
     with network.entered(CLIENTS):
-        with pytest.raises(ConfigurationError, match="can be reached by others, and there are no keys"):
+        with pytest.raises(ConfigurationError, match="is reachable from other machines, and there are no keys"):
             stretto.connect(msgspec.structs.replace(config, security="keys"))
         assert run(["keys", "new"]) == 0
         assert run(["keys", "client", "shop"]) == 0
