@@ -87,8 +87,8 @@ ENDS = {
 
 @pytest.mark.parametrize("name", list(ENDS))
 def test_the_end_is_the_same_in_every_order(name: str) -> None:
-    n, answers, done = ENDS[name]
-    assert {is_done(n, list(order)) for order in permutations(answers)} == {done}
+    n, replies, done = ENDS[name]
+    assert {is_done(n, list(order)) for order in permutations(replies)} == {done}
 
 
 def test_a_higher_view_starts_a_new_tally() -> None:
@@ -98,8 +98,8 @@ def test_a_higher_view_starts_a_new_tally() -> None:
 
 
 def test_an_older_answer_that_was_overtaken_does_not_replace_one_that_is_the_leaders() -> None:
-    answers = [(0, 0, LEADERS, SPECULATIVE), (1, 0, LEADERS, SPECULATIVE), (1, 0, OTHER, SPECULATIVE)]
-    assert is_done(5, [*answers, (2, 0, LEADERS, SPECULATIVE), (3, 0, LEADERS, SPECULATIVE)])
+    replies = [(0, 0, LEADERS, SPECULATIVE), (1, 0, LEADERS, SPECULATIVE), (1, 0, OTHER, SPECULATIVE)]
+    assert is_done(5, [*replies, (2, 0, LEADERS, SPECULATIVE), (3, 0, LEADERS, SPECULATIVE)])
 
 
 def test_a_replica_that_has_appended_the_request_again_answers_with_its_present_log() -> None:
@@ -114,14 +114,14 @@ FAILED, FAILED_TOO = (FAILURE + encode((UNCOMPARED_FAILURE, text)) for text in (
 
 @pytest.mark.parametrize(("result", "done"), [(GOOD, True), (WRONG, False)])
 def test_equal_logs_are_not_enough_without_equal_results(result: bytes, done: bool) -> None:
-    answers = [(0, 0, LEADERS, SPECULATIVE, GOOD), (1, 0, OTHER, SPECULATIVE, GOOD), (1, 0, LEADERS, SPECULATIVE, GOOD)]
+    replies = [(0, 0, LEADERS, SPECULATIVE, GOOD), (1, 0, OTHER, SPECULATIVE, GOOD), (1, 0, LEADERS, SPECULATIVE, GOOD)]
     for level in (SPECULATIVE, MATCHED):
-        assert {is_done(3, order) for order in orders([*answers, (2, 0, LEADERS, level, result)])} == {done}
+        assert {is_done(3, order) for order in orders([*replies, (2, 0, LEADERS, level, result)])} == {done}
 
 
 def test_texts_of_failures_may_differ() -> None:
-    answers = [(0, 0, LEADERS, SPECULATIVE, FAILED), *((i, 0, LEADERS, SPECULATIVE, FAILED_TOO) for i in (1, 2))]
-    assert {is_done(3, order) for order in orders(answers)} == {True}
+    replies = [(0, 0, LEADERS, SPECULATIVE, FAILED), *((i, 0, LEADERS, SPECULATIVE, FAILED_TOO) for i in (1, 2))]
+    assert {is_done(3, order) for order in orders(replies)} == {True}
 
 
 @pytest.mark.parametrize(

@@ -43,12 +43,12 @@ N, INDEX, VIEW = 3, 1, 4
 SEQUENCER, FIRST_CLIENT, CLIENT = 3, 4, 1 << 20
 CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7000 + index) for index in range(N)), sequencers=(Member("127.0.0.1", 7009),))
 KNOWN = (5, 6, 7)
-LIFE = cluster_id_of(KNOWN)
+CLUSTER_ID = cluster_id_of(KNOWN)
 
 
 def later(incarnations: tuple[int, ...], member: int, random_bits: int = 0) -> tuple[int, ...]:
     """The same, with a later start of one member."""
-    return tuple(new_incarnation(2, LIFE, random_bits) if index == member else known for index, known in enumerate(incarnations))
+    return tuple(new_incarnation(2, CLUSTER_ID, random_bits) if index == member else known for index, known in enumerate(incarnations))
 
 
 NEEDED = (Status.NORMAL, Status.REPAIRING, Status.SEALED)

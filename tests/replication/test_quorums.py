@@ -33,12 +33,12 @@ def test_tally_equals_a_naive_one(voters: int, data: st.DataObject) -> None:
     needed = data.draw(st.integers(voters // 2 + 1, voters))
     tally: Tally[str] = Tally(voters, needed)
     latest: dict[int, str | None] = {}
-    for voter, answer in data.draw(st.lists(st.tuples(st.integers(0, voters - 1), answers), max_size=12)):
-        latest[voter] = answer
-        outcome = tally.add(voter, answer)
+    for voter, reply in data.draw(st.lists(st.tuples(st.integers(0, voters - 1), answers), max_size=12)):
+        latest[voter] = reply
+        outcome = tally.add(voter, reply)
         assert outcome is tally.outcome() is naive_outcome(latest, voters, needed)
         if outcome is Outcome.WON:
-            assert list(latest.values()).count(answer) >= needed, "the answer that decides is the one that has won"
+            assert list(latest.values()).count(reply) >= needed, "the answer that decides is the one that has won"
             break
 
 

@@ -68,10 +68,10 @@ def time_ratio(before: Path, after: Path) -> float:
         return int(server.stdout.readline())
 
     with (
-        subprocess.Popen([sys.executable, "-c", TIME], env={"PYTHONPATH": str(before)}, **pipes) as former,
+        subprocess.Popen([sys.executable, "-c", TIME], env={"PYTHONPATH": str(before)}, **pipes) as previous,
         subprocess.Popen([sys.executable, "-c", TIME], env={"PYTHONPATH": str(after)}, **pipes) as latter,
     ):
-        return median(turn(latter) / turn(former) for _ in range(PAIRS))
+        return median(turn(latter) / turn(previous) for _ in range(PAIRS))
 
 
 def classes(src: Path) -> dict[str, ast.ClassDef]:

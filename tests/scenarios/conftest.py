@@ -6,6 +6,6 @@ from stretto.replication.views import quiescence
 
 
 @pytest.fixture
-def never_rests(monkeypatch):
+def never_quiesces(monkeypatch):
     """For a scenario that lets seconds pass without a call, and then needs the periodic timers."""
     monkeypatch.setattr(quiescence, "QUIET_NS", 1 << 62)

@@ -100,17 +100,17 @@ class Epochs:
 
     def reconfigure(self, *places: HostPort) -> str:
         """An operator wants these members. Returns why the leader refuses; empty if it does not."""
-        stage, answers = self.last, list[ReconfigureReply]()
+        stage, replies = self.last, list[ReconfigureReply]()
         port = stage._port(OPERATOR)
         epoch = len(self.stages) - 1
-        question = lambda nonce: Reconfigure(nonce, epoch, places)  # noqa: E731
-        stage.nodes[OPERATOR] = OperatorRequest(port, stage.config, question, ReconfigureReply, answers.append)
+        request = lambda nonce: Reconfigure(nonce, epoch, places)  # noqa: E731
+        stage.nodes[OPERATOR] = OperatorRequest(port, stage.config, request, ReconfigureReply, replies.append)
         for _ in range(1_000):
-            if answers:
+            if replies:
                 break
             stage.run(MS)
         stage.end(OPERATOR)
-        return answers[0].reason
+        return replies[0].reason
 
     # What hosts do
 
@@ -145,16 +145,16 @@ class Epochs:
         if place not in membership.replicas:
             return
         epoch, index = self.where[place]
-        former = self.replica(place)
+        previous = self.replica(place)
         self.stages[epoch].end(index)
         stage = self.stage_of(membership)
-        incarnation = carried_over(former.remembered, epoch, membership, place)
+        incarnation = carried_over(previous.remembered, epoch, membership, place)
         index = membership.replicas.index(place)
         self.where[place] = (membership.epoch, index)
         self.incarnations[place] = incarnation
-        port = self.stages[epoch].ports[former.group.index]
+        port = self.stages[epoch].ports[previous.group.index]
         stage.ports[index] = port  # its disk goes with it
-        stage.enter(index, Start(membership=membership, incarnation=incarnation, former=former if incarnation else None))
+        stage.enter(index, Start(membership=membership, incarnation=incarnation, former=previous if incarnation else None))
 
     def restart(self, place: HostPort) -> None:
         """End the replica on a machine, and start it again with its disk."""
@@ -175,8 +175,8 @@ class Epochs:
         self.stage_of(membership).enter(index, Start(membership=membership, incarnation=self.incarnations[place]))
 
     def _follow(self, address: Address, membership: Membership) -> None:
-        stage, former = self.stage_of(membership), self.stages[self.clients[address]]
-        node, port = former.nodes.pop(address), former.ports.pop(address)
+        stage, previous = self.stage_of(membership), self.stages[self.clients[address]]
+        node, port = previous.nodes.pop(address), previous.ports.pop(address)
         port._stage = stage
         port.successor, port._replicas = None, stage.config.n
         stage.nodes[address], stage.ports[address] = node, port

@@ -87,8 +87,8 @@ def test_a_conflict_ends_in_the_leaders_log_without_a_view_change(n: int) -> Non
     stage.deliver(Prepare)
     assert logs(replicas, first) == [[b"a", b"b"]] * n
     assert not replicas[0].metrics()["slow_path"]
-    answers = [cast(AdaptiveReply, flight.message) for flight in stage.waiting(AdaptiveReply)]
-    assert {answer.level for answer in answers} == {MATCHED}
+    replies = [cast(AdaptiveReply, flight.message) for flight in stage.waiting(AdaptiveReply)]
+    assert {reply.level for reply in replies} == {MATCHED}
     stage.deliver(AdaptiveReply)
     assert all(stage.results[handle] == b"" for handle in handles)
     assert {replica.view for replica in replicas} == {0}
@@ -248,7 +248,7 @@ def test_superseded_operation() -> None:
     assert logs(replicas, first) == [[b"2"]] * 3
 
 
-@pytest.mark.usefixtures("never_rests")
+@pytest.mark.usefixtures("never_quiesces")
 def test_the_fast_path_returns_and_the_quiet_interval_grows_if_that_was_too_soon() -> None:
     stage, replicas = stage_of(3)
     open_sessions(stage, 1)
@@ -270,7 +270,7 @@ def test_the_fast_path_returns_and_the_quiet_interval_grows_if_that_was_too_soon
     assert slow_path.activations == 3
 
 
-@pytest.mark.usefixtures("never_rests")
+@pytest.mark.usefixtures("never_quiesces")
 def test_the_slow_path_lasts_from_when_it_was_needed_last() -> None:
     stage, replicas = stage_of(3)
     open_sessions(stage, 1)
@@ -291,7 +291,7 @@ def test_the_slow_path_lasts_from_when_it_was_needed_last() -> None:
     assert slow_path.activations == 3
 
 
-@pytest.mark.usefixtures("never_rests")
+@pytest.mark.usefixtures("never_quiesces")
 def test_what_a_follower_lacks_needs_the_slow_path_and_another_order_does_not() -> None:
     """Also if no client notices. The slow path then lasts longer, or begins."""
     stage, (leader, *_) = stage_of(3)
@@ -518,8 +518,8 @@ def test_a_follower_says_once_that_it_had_another_order() -> None:
     stage.deliver(Conflict)
     stage.deliver(Prepare)
     for is_first in (True, False):
-        told = {cast(PrepareOk, flight.message).diverged for flight in stage.waiting(PrepareOk)}
-        assert told == {is_first}
+        reported = {cast(PrepareOk, flight.message).diverged for flight in stage.waiting(PrepareOk)}
+        assert reported == {is_first}
         stage.lose()
         stage.fire(0, "heartbeat")
         stage.deliver(Heartbeat)
@@ -700,7 +700,7 @@ def test_a_matched_position_of_an_older_view_does_not_count_in_a_later_one() -> 
 
 
 def test_the_log_a_view_started_with_is_not_answered_again_on_the_slow_path() -> None:
-    """It was answered when the view was entered. Answering thousands of operations again would delay urgent work of the leader."""
+    """It was answered when the view was entered. ReplyTemplate thousands of operations again would delay urgent work of the leader."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     for _ in range(5):

@@ -346,8 +346,8 @@ def test_objections(odd, said):
 
 
 def test_a_replica_whose_recovery_cannot_end_is_not_said_to_have_state():
-    answers = {0: BeginReply(0, 7, WAITING), 1: BeginReply(0, 0, "recovering")}
-    assert objections(answers, 2, lost=True) == [
+    replies = {0: BeginReply(0, 7, WAITING), 1: BeginReply(0, 0, "recovering")}
+    assert objections(replies, 2, lost=True) == [
         "replica 1 recovers from others that had state; if theirs is lost for good, start it again"
     ]
 

@@ -81,7 +81,7 @@ def test_the_checkpoint_of_a_large_state_is_read_less_often() -> None:
     put(stage, client, 3 * INTERVAL)
     assert r0.state.checkpoint is not None
     assert r0.state.checkpoint.position == 3 * INTERVAL
-    assert set(r0.outcomes.told) == {INTERVAL}
+    assert set(r0.outcomes.digests) == {INTERVAL}
 
 
 def test_a_replica_that_was_down_for_long_gets_a_checkpoint_while_the_others_go_on() -> None:
@@ -192,13 +192,13 @@ def test_a_download_begins_again_if_nobody_has_the_rest() -> None:
     transfer = r2.transfer.current
     assert transfer is not None
     assert transfer.download is not None
-    giver, former = transfer.download.source, transfer.download.position
+    sender, previous = transfer.download.source, transfer.download.position
     put(stage, stage.client(), 2 * INTERVAL, lambda flight: not isinstance(flight.message, CheckpointChunk))
     for replica in cast(list[Replica], stage.replicas[:2]):
         replica.state.checkpoints.release(2)
         assert replica.state.checkpoint is not None
-        assert replica.state.checkpoint.position > former
-    stage.run(2_000 * MS, lambda flight: not isinstance(flight.message, CheckpointChunk) or flight.source != giver)
+        assert replica.state.checkpoint.position > previous
+    stage.run(2_000 * MS, lambda flight: not isinstance(flight.message, CheckpointChunk) or flight.source != sender)
     assert r2.transfer.checkpoints_installed == 1
 
 
@@ -238,7 +238,7 @@ def test_a_giver_is_ahead_of_the_questions_by_what_has_arrived() -> None:
     assert late[0].place == more[0].place, "it was sent so long ago that it is lost"
 
     put(stage, client, 1)
-    r0.transfer._rests_until_ns = r0.now_ns() + MS  # no time passes here while it reads
+    r0.transfer._paused_until_ns = r0.now_ns() + MS  # no time passes here while it reads
     r0.on_message(2, FetchCheckpoint(0, b"", b"", 40))
     assert r0.transfer.given[2].is_due, "it rests, since it has had an operation"
     assert "give" in stage.ports[0].timers
@@ -376,12 +376,12 @@ def test_a_checkpoint_with_a_wrong_chunk_is_not_installed(change: str) -> None:
 def test_a_checkpoint_that_is_gone_is_answered_with_the_newest() -> None:
     stage, (r0, *_), client = stage_of(3)
     put(stage, client, 3 * INTERVAL)
-    former = r0.state.checkpoint
-    assert former is not None
+    previous = r0.state.checkpoint
+    assert previous is not None
     put(stage, client, 2 * INTERVAL)
     newest = r0.state.checkpoint
     assert newest is not None
-    r0.on_message(1, FetchCheckpoint(former.position, former.hash, b"x", 40))
+    r0.on_message(1, FetchCheckpoint(previous.position, previous.hash, b"x", 40))
     (chunk,) = (flight.message for flight in stage.waiting(CheckpointChunk))
     assert isinstance(chunk, CheckpointChunk)
     assert (chunk.position, chunk.hash, chunk.place) == (newest.position, newest.hash, b"")
@@ -486,8 +486,8 @@ def test_entries_are_kept_for_who_fetches_a_checkpoint_as_long_as_it_needs_them(
     checkpoint, committed = r0.state.checkpoint, r0.state.committed
     assert checkpoint is not None
     kept = []
-    for question in (Fetch(committed, committed), FetchCheckpoint(0, b"", b"", 40), Fetch(committed, committed)):
-        r0.on_message(2, question)
+    for request in (Fetch(committed, committed), FetchCheckpoint(0, b"", b"", 40), Fetch(committed, committed)):
+        r0.on_message(2, request)
         kept.append(r0.state.checkpoints.kept_after.get(2))
     assert kept == [None, checkpoint.position, committed - 1]
 
@@ -515,10 +515,10 @@ def test_a_leader_does_not_send_entries_that_it_has_dropped(name: str, question:
     leader = cast(Replica, stage.replicas[0])
     start = leader.state.log.start
     assert start > 0
-    for first, answer in ((start, compacted), (start + 1, entries)):
+    for first, reply in ((start, compacted), (start + 1, entries)):
         stage.lose()
         leader.on_message(2, question(leader.group.incarnations, 0, first))
-        assert [type(flight.message) for flight in stage.in_flight] == [answer]
+        assert [type(flight.message) for flight in stage.in_flight] == [reply]
 
 
 @pytest.mark.parametrize("is_configured", [False, True])

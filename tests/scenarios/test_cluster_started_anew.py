@@ -28,7 +28,7 @@ CODEC = ServiceCodec(KeyValueStore)
 PROTOCOLS = [name for name in catalog.protocol_names() if name != "unreplicated"]
 
 
-def start_anew(stage: Stage, keep=lambda flight: True) -> None:
+def recreate_cluster(stage: Stage, keep=lambda flight: True) -> None:
     """All replicas end, and are started for the first time again. What is in flight is lost."""
     for index in range(stage.config.n):
         stage.crash(index)
@@ -54,7 +54,7 @@ def test_a_call_of_an_earlier_life_ends_so_and_the_next_one_works(name: str) -> 
     stage.call(client, b"before")
     stage.run(50 * MS)
     lost = stage.call(client, b"lost")
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.run(1_000 * MS)
     assert isinstance(stage.results[lost], ClusterReset)
     assert "the operation may have happened before" in str(stage.results[lost])
@@ -73,7 +73,7 @@ def test_a_client_that_reads_again_in_another_life_is_told(name, has_written):
     stage.run(50 * MS)
     stage.call(client, CODEC.encode("get", (b"n",)), reads=True)
     stage.run(50 * MS)
-    start_anew(stage)
+    recreate_cluster(stage)
     outcomes = []
     for _ in range(2):
         read = stage.call(client, CODEC.encode("get", (b"n",)), reads=True)
@@ -90,7 +90,7 @@ def test_the_client_knows_another_life_from_the_first_sign_on():
     stage.call(client, b"before")
     stage.run(50 * MS)
     first = client.life
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.call(client, b"lost")
     stage.run(1_000 * MS)
     assert client.life == 0 != first
@@ -105,7 +105,7 @@ def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
     stage.call(client, b"before")
     stage.run(50 * MS)
     first = client.life
-    start_anew(stage)
+    recreate_cluster(stage)
     lost = stage.call(client, b"lost")
     stage.call(client, b"opens a session")
     stage.settle(lambda flight: not isinstance(flight.message, WrongCluster))
@@ -123,7 +123,7 @@ def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
     client = stage.client()
     stage.call(client, b"before")
     stage.run(50 * MS)
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.call(client, b"takes the only session")
     waiting = stage.call(client, b"ends a lease")
     if first_sign == "a refusal":
@@ -144,13 +144,13 @@ def test_a_read_that_is_under_way_is_not_answered_by_a_new_life(is_large):
     if is_large:
         read = stage.call(client, CODEC.encode("get", (b"k",)))
         stage.settle(lambda flight: not isinstance(flight.message, GetResult))
-        start_anew(stage, lambda flight: not isinstance(flight.message, GetResult))
+        recreate_cluster(stage, lambda flight: not isinstance(flight.message, GetResult))
     else:
-        start_anew(stage)
+        recreate_cluster(stage)
         read = stage.call(client, CODEC.encode("get", (b"k",)), reads=True)
-    finds_new_life = add(stage, client, 1)
+    finds_new_cluster = add(stage, client, 1)
     stage.settle(lambda flight: not isinstance(flight.message, (Query, GetResult)))
-    assert isinstance(stage.results[finds_new_life], ClusterReset)
+    assert isinstance(stage.results[finds_new_cluster], ClusterReset)
     stage.run(1_000 * MS)
     assert isinstance(stage.results[read], ClusterReset)
 
@@ -186,7 +186,7 @@ def test_sessions_that_are_not_in_use_are_given_up_with_it() -> None:
         stage.call(client, b"at the same time")
     stage.run(50 * MS)
     assert client.metrics()["sessions"] == 5
-    start_anew(stage)
+    recreate_cluster(stage)
     first = stage.call(client, b"a")
     stage.run(1_000 * MS)
     assert isinstance(stage.results[first], ClusterReset)
@@ -204,7 +204,7 @@ def test_every_call_ends() -> None:
     stage.run(50 * MS)
     handles = [add(stage, client, step) for step in (1, 10, 100)]
     requests = stage.waiting(Request)
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.in_flight = [flight for flight in requests if session_of(flight) == session_of(requests[0])]
     stage.settle()
     assert any(isinstance(stage.results.get(handle), ClusterReset) for handle in handles)
@@ -224,7 +224,7 @@ def test_an_answer_is_that_of_the_call() -> None:
     for index in range(3):
         stage.deliver(source=index)  # and have their first request under way
     old = stage.waiting(Request)
-    start_anew(stage)
+    recreate_cluster(stage)
     new = add(stage, client, 7)
     stage.settle(lambda flight: not isinstance(flight.message, Request) or session_of(flight) == 0)
     stage.in_flight = [*old, *stage.in_flight]

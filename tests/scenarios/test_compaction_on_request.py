@@ -75,7 +75,7 @@ def test_a_checkpoint_at_the_end_of_the_log_is_used_though_it_was_not_due_to_be_
 
 
 def test_a_checkpoint_that_is_being_read_is_not_followed_by_another(monkeypatch):
-    monkeypatch.setattr(checkpoint_reader, "PIECE_BYTES", 1)
+    monkeypatch.setattr(checkpoint_reader, "CHUNK_BYTES", 1)
     asked = Asked()
     first = asked.state.log.last
     asked.ask()

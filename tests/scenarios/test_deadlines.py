@@ -96,8 +96,8 @@ def test_a_follower_asks_for_the_leaders_order_after_a_late_request() -> None:
     stage, clients = stage_of(ADAPTIVE)
     first, handles = late_at(stage, clients, 1)
     stage.deliver(DatedRequest)
-    (question,) = stage.waiting(Late)
-    assert cast(Late, question.message).first == first
+    (request,) = stage.waiting(Late)
+    assert cast(Late, request.message).first == first
     stage.deliver(Late)
     assert {flight.destination for flight in stage.waiting(Prepare)} == {1}
     stage.settle()

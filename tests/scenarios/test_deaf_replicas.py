@@ -170,7 +170,7 @@ def test_a_leader_that_hears_no_multicast_joins_the_group_again_and_lets_another
     assert replicas[0].metrics()["hears_multicast"]
 
 
-@pytest.mark.usefixtures("never_rests")
+@pytest.mark.usefixtures("never_quiesces")
 def test_a_member_that_was_started_again_counts_from_0(monkeypatch: pytest.MonkeyPatch) -> None:
     """So what it says is compared with that, and not with what it had said before."""
     counts, joined = counting(monkeypatch)

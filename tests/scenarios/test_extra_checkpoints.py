@@ -74,9 +74,9 @@ def test_backups_neither_shorten_the_log_nor_move_regular_checkpoints():
         begin_backup(stage, address=BACKUP + number)
         stage.run(MS)
         assert len({replica.state.checkpoints.droppable for replica in stage.replicas}) == 1
-    digests = stage.replicas[1].outcomes.told
+    digests = stage.replicas[1].outcomes.digests
     assert sorted(digests) == [10, 20]
-    assert all(told[0].digest == told[1].digest == told[2].digest for told in digests.values())
+    assert all(reported[0].digest == reported[1].digest == reported[2].digest for reported in digests.values())
 
 
 @pytest.mark.parametrize("later_calls", [0, 2])

@@ -230,13 +230,13 @@ def test_a_first_start_goes_on_when_two_of_five_are_started_again() -> None:
     stage.lose()
     for index in range(5):
         stage.bootstrap(index)
-    for knowing, former in ((0, 3), (1, 4)):
-        stage.deliver(Bootstrap, source=knowing, to=former)
-        stage.deliver(BootstrapReply, source=former, to=knowing)
-        stage.crash(former)
+    for knowing, previous in ((0, 3), (1, 4)):
+        stage.deliver(Bootstrap, source=knowing, to=previous)
+        stage.deliver(BootstrapReply, source=previous, to=knowing)
+        stage.crash(previous)
     stage.lose()
-    for former in (3, 4):
-        stage.restart(former)
+    for previous in (3, 4):
+        stage.restart(previous)
     stage.run(200 * MS)
     assert [replica.metrics()["status"] for replica in stage.replicas] == ["normal"] * 5
 
@@ -388,8 +388,8 @@ def test_who_was_taken_for_new_and_is_not_asks_all_once_more(is_interrupted: boo
         statuses.append(r2.group.status)
     assert statuses == [Status.BOOTSTRAPPING, Status.BOOTSTRAPPING, Status.LOST_STATE]
     assert [flight.destination for flight in stage.waiting(GetIncarnations, source=2)] == [0, 1]
-    for told in ((*first[:2], 0), first):
-        r2.on_message(0, IncarnationsReply(r2.startup._nonce, told, told, True))
+    for reported in ((*first[:2], 0), first):
+        r2.on_message(0, IncarnationsReply(r2.startup._nonce, reported, reported, True))
         assert r2.group.status is Status.LOST_STATE, "the other answer was to an earlier question"
     for source in (0, 1):  # both have been started again since, and nobody knows an earlier start of r2 any more
         r2.on_message(source, IncarnationsReply(r2.startup._nonce, (*first[:2], 0), (*first[:2], 0), True))
@@ -507,12 +507,12 @@ def test_who_waits_for_long_says_so() -> None:
 def test_a_first_start_with_a_backup_begins_with_its_state(durable: bool, checkpoint_operations: int) -> None:
     """Whether that is a checkpoint or all entries; also if the replicas are started again before anything else happens."""
     codec = ServiceCodec(KeyValueStore)
-    former = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore), limits=Limits(checkpoint_operations=checkpoint_operations))
-    client = former.client()
+    previous = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore), limits=Limits(checkpoint_operations=checkpoint_operations))
+    client = previous.client()
     for number in range(9):
-        former.call(client, codec.encode("put", (b"k", b"%d" % number)))
-        former.run(50 * MS)
-    source = replicas_of(former)[0]
+        previous.call(client, codec.encode("put", (b"k", b"%d" % number)))
+        previous.run(50 * MS)
+    source = replicas_of(previous)[0]
     assert (source.state.log.start > 0) == (checkpoint_operations == 4)
     backup = Backup(b"of yesterday", source.group.life, source.state.records())
     stage = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore), durable=durable)
@@ -545,10 +545,10 @@ class NewerStore(KeyValueStore):
 @pytest.mark.parametrize("has_checkpoint", [False, True])
 def test_older_code_does_not_begin_with_a_backup(has_checkpoint: bool) -> None:
     """Once, it executed the entries of a backup as its own version, so that what only the later one has was lost."""
-    former = Stage(ADAPTIVE, 3, lambda: ServiceMachine(NewerStore))
-    former.run(2_000 * MS)
-    open_sessions(former, 1)
-    source = replicas_of(former)[0]
+    previous = Stage(ADAPTIVE, 3, lambda: ServiceMachine(NewerStore))
+    previous.run(2_000 * MS)
+    open_sessions(previous, 1)
+    source = replicas_of(previous)[0]
     assert (source.state.configuration.version, source.state.log.start) == (2, 0)
     backup = Backup(b"of yesterday", source.group.life, source.state.records() if has_checkpoint else source.state.log.entries(1))
     stage = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore))
@@ -653,10 +653,10 @@ def test_first_incarnations_that_have_been_said_do_not_change() -> None:
 
 def restoring(late: tuple[int, ...]) -> tuple[Stage, Backup]:
     """A cluster with disks that begins with a backup. The `late` replicas know all first incarnations, and have not loaded it."""
-    former = Stage(ADAPTIVE, 3, NullMachine)
-    open_sessions(former, 1)
-    former.run(50 * MS)
-    source = replicas_of(former)[0]
+    previous = Stage(ADAPTIVE, 3, NullMachine)
+    open_sessions(previous, 1)
+    previous.run(50 * MS)
+    source = replicas_of(previous)[0]
     backup = Backup(b"of yesterday", source.group.life, source.state.records())
     stage = Stage(ADAPTIVE, 3, NullMachine, durable=True)
     for index in range(3):

@@ -24,8 +24,8 @@ def stage(request):
     return stage
 
 
-def views_after_a_second(stage, full, monkeypatch, room=0, others_room=None):
-    monkeypatch.setattr(StagePort, "room_bytes", property(lambda port: room if port.address in full else others_room))
+def views_after_a_second(stage, full, monkeypatch, room=0, others_space=None):
+    monkeypatch.setattr(StagePort, "room_bytes", property(lambda port: room if port.address in full else others_space))
     for _ in range(50):
         stage.run(20 * MS)
     return {replica.view for replica in stage.replicas}
@@ -42,7 +42,7 @@ def test_a_leader_stays_if_no_majority_has_room(stage, full, monkeypatch):
 
 @pytest.mark.parametrize(("full", "room", "view"), [({0}, 0, 1), ({0}, 200, 0), ({0, 1}, 0, 0)])
 def test_a_majority_with_little_room_replaces_only_a_leader_with_none(stage, full, room, view, monkeypatch):
-    assert views_after_a_second(stage, full, monkeypatch, room, others_room=1_000) == {view}
+    assert views_after_a_second(stage, full, monkeypatch, room, others_space=1_000) == {view}
 
 
 def test_a_follower_without_room_does_not_hide_from_a_former_leader_that_it_is_deposed(stage, monkeypatch):

@@ -163,8 +163,8 @@ def test_another_replica_is_asked_if_one_is_silent_or_does_not_have_it() -> None
     assert handle not in cluster.stage.results
     cluster.stage.run(100 * MS)
     assert cluster.end("take", handle) == b"\1" * 2_000
-    (giver,) = {cluster.client._fetcher._giver}  # type: ignore[attr-defined]
-    results = cluster.replicas[giver].results
+    (sender,) = {cluster.client._fetcher._giver}  # type: ignore[attr-defined]
+    results = cluster.replicas[sender].results
     handle = cluster.begin("take", 3_000)
     cluster.stage.settle(lambda flight: not isinstance(flight.message, GetResult))
     for reference in list(results._kept[True]):

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from acting import MS
 from msgspec.structs import replace
-from test_cluster_started_anew import CODEC, PROTOCOLS, add, start_anew
+from test_cluster_started_anew import CODEC, PROTOCOLS, add, recreate_cluster
 
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
@@ -100,7 +100,7 @@ def test_a_recovering_replica_takes_nothing_of_a_former_life(name):
     stage.restart(2)
     late = copies_for(stage, 2)
     assert any(isinstance(flight.message, CheckpointChunk) for flight in late)
-    start_anew(stage)
+    recreate_cluster(stage)
     count(stage, 3)
     stage.crash(2)
     stage.restart(2)
@@ -111,7 +111,7 @@ def test_a_recovering_replica_takes_nothing_of_a_former_life(name):
 
 
 @pytest.fixture(params=[(Entries, 1_000), (CheckpointChunk, 4)], ids=["entries", "a checkpoint"])
-def second_life(request):
+def second_cluster(request):
     """A cluster, and the state that its former life has sent to a process that is no member."""
     kind, checkpoint_operations = request.param
     stage = cluster(checkpoint_operations=checkpoint_operations)
@@ -120,21 +120,21 @@ def second_life(request):
     late = [flight for flight in copies_for(stage, OUTSIDE) if isinstance(flight.message, kind)]
     assert late
     stage.crash(OUTSIDE)
-    start_anew(stage)
+    recreate_cluster(stage)
     count(stage, 2)
     return stage, late
 
 
-def test_an_observer_takes_no_state_of_a_former_life(second_life):
-    stage, late = second_life
+def test_an_observer_takes_no_state_of_a_former_life(second_cluster):
+    stage, late = second_cluster
     observer = observe(stage)
     run_with(stage, late)
     assert observer.state.committed
     assert stage.replicas[0].state.log.matches(observer.state.committed, observer.state.log.last_hash)
 
 
-def test_a_backup_takes_no_state_of_a_former_life(second_life):
-    stage, late = second_life
+def test_a_backup_takes_no_state_of_a_former_life(second_cluster):
+    stage, late = second_cluster
     expected = copy(stage)
     stage.settle()
     records = copy(stage)
@@ -159,7 +159,7 @@ def test_an_order_counts_once_and_in_its_life(question, reply, meanwhile):
     [order] = stage.waiting(source=OUTSIDE)
     stage.crash(OUTSIDE)
     if "anew" in meanwhile:
-        start_anew(stage)
+        recreate_cluster(stage)
     stage.settle()
     if "restarted" in meanwhile:
         stage.crash(0)
@@ -192,7 +192,7 @@ def test_a_client_does_not_go_back_to_members_that_it_has_left_behind(has_follow
     add(stage, client := stage.client(), 1)
     stage.run(50 * MS)
     late = Membership(1, bytes(8), stage.replicas[0].group.life, stage.config.places, (1, 1, 1), 0, 9, bytes(16))
-    start_anew(stage)
+    recreate_cluster(stage)
     if has_followed:
         client.follow(replace(late, epoch=2))
     else:
@@ -214,7 +214,7 @@ def test_a_late_answer_does_not_bring_a_former_life_back(reads):
     assert late
     timers = dict(client.port.timers)
     client.port.timers.clear()  # its machine sleeps
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.call(client, CODEC.encode("get", (b"n",)))
     stage.settle()
     present = client.life
@@ -235,7 +235,7 @@ def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(i
     call = add(stage, client, 1)
     late = []
     stage.settle(lambda flight: not isinstance(flight.message, Reply) or late.append(flight.message))
-    start_anew(stage, lambda flight: not isinstance(flight.message, WrongCluster))
+    recreate_cluster(stage, lambda flight: not isinstance(flight.message, WrongCluster))
     add(stage, client, 1)
     stage.settle()
     assert call not in stage.results
@@ -252,7 +252,7 @@ def test_a_spare_session_does_not_hide_a_new_life():
     calls = [add(stage, client, 1) for _ in range(2)]
     stage.settle(lambda flight: getattr(flight.message, "session", None) != OPEN_SESSION)
     assert all(call in stage.results for call in calls)
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.run(500 * MS)
     call = add(stage, client, 1)
     stage.run(500 * MS)

@@ -20,14 +20,14 @@ OPERATOR = CLIENT_BASE + 99
 
 def ask(stage: Stage, successor: int, address: int = OPERATOR) -> TransferReply:
     """An operator asks for another leader."""
-    answers: list[TransferReply] = []
+    replies: list[TransferReply] = []
     port = stage._port(address)
     stage.nodes[address] = OperatorRequest(
-        port, stage.config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, answers.append
+        port, stage.config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, replies.append
     )
     stage.run(300 * MS)
-    (answer,) = answers
-    return answer
+    (reply,) = replies
+    return reply
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
@@ -37,9 +37,9 @@ def test_the_replica_that_an_operator_names_leads(name: str) -> None:
     (client,) = open_sessions(stage, 1)
     for successor in (2, 2, 1):
         handle = stage.call(client, b"x")
-        answer = ask(stage, successor)
-        assert answer.reason == ""
-        assert {(replica.view, replica.leader) for replica in replicas} == {(answer.view, successor)}
+        reply = ask(stage, successor)
+        assert reply.reason == ""
+        assert {(replica.view, replica.leader) for replica in replicas} == {(reply.view, successor)}
         assert stage.results[handle] == b""
     assert replicas[0].view == 4
 

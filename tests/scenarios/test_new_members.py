@@ -106,13 +106,13 @@ def test_the_leader_waits_until_all_new_members_are_close():
     cluster.last.run(300 * MS)
     cluster.observe(places(2)[0])
     cluster.last.run(300 * MS, is_no_state)
-    answer = cluster.ask(0, 1, 2)
-    assert answer.reason == "new members are still fetching the state: 127.0.0.1:7002 has fetched 0 of about 0 MB"
+    reply = cluster.ask(0, 1, 2)
+    assert reply.reason == "new members are still fetching the state: 127.0.0.1:7002 has fetched 0 of about 0 MB"
     cluster.last.run(1_000 * MS)
     for number in range(10):  # both fall behind, by entries that the log still has or by a checkpoint
         cluster.last.call(cluster.caller, CODEC.encode("put", (b"%d" % number, bytes(1_000))))
         cluster.last.run(20 * MS, is_no_state)
-    assert cluster.ask(0, 1, 2).progress > answer.progress
+    assert cluster.ask(0, 1, 2).progress > reply.progress
     cluster.last.run(1_000 * MS)
     assert cluster.ask(0, 1, 2) == ReconfigureReply(1, "", None)
 
@@ -158,11 +158,11 @@ def test_a_ticket_that_was_long_on_its_way_shows_nothing():
     leader, place = Growing(3).replica(places(0)[0]), places(3)[0]
     stage, join = leader.port._stage, Join(place, 1 << 41, leader.state.committed, server_nonce=b"")
     leader.on_message(OPERATOR, join)
-    [answer] = stage.waiting(JoinReply)
+    [reply] = stage.waiting(JoinReply)
     for _ in range(12):
         stage.run(500 * MS)
         leader.on_message(OPERATOR, join)
-    leader.on_message(OPERATOR, replace(join, server_nonce=answer.message.server_nonce))
+    leader.on_message(OPERATOR, replace(join, server_nonce=reply.message.server_nonce))
     assert "has not replied" in leader.change_members(0, places(0, 1, 3))
 
 
@@ -266,11 +266,11 @@ def test_a_reader_of_a_checkpoint_holds_no_log_back_in_the_next_epoch(keeps):
     cluster.last.run(500 * MS)
     assert cluster.ask(0, 1, 2).reason == ""
     cluster.stages[0].run(50 * MS)
-    former = cluster.replica(places(0)[0])
-    state = former.state if keeps == "former" else cluster.observers[places(1)[0]][1].state
+    previous = cluster.replica(places(0)[0])
+    state = previous.state if keeps == "former" else cluster.observers[places(1)[0]][1].state
     state.checkpoints.kept_after["a reader"] = state.committed
     membership = cluster.stages[0].ports[0].successor
-    member = cluster.stage_of(membership).enter(1, Start(membership=membership, **{keeps: former if keeps == "former" else state}))
+    member = cluster.stage_of(membership).enter(1, Start(membership=membership, **{keeps: previous if keeps == "former" else state}))
     assert member.state is state
     assert state.checkpoints.kept_after == {}
 

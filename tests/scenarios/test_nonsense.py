@@ -43,8 +43,8 @@ def test_replies_about_another_number_of_replicas(first: tuple[int, ...] | None,
     stage, _ = begin()
     named = ((0,) * 3 if first is None else first, (0,) * 3 if incarnations is None else incarnations)
     new = cast(MultiPaxosReplica, stage.bootstrap(1))
-    question = cast(Bootstrap, stage.waiting(Bootstrap, source=1, to=0)[0].message)
-    new.on_message(0, BootstrapReply(question.nonce, *named, b""))
+    request = cast(Bootstrap, stage.waiting(Bootstrap, source=1, to=0)[0].message)
+    new.on_message(0, BootstrapReply(request.nonce, *named, b""))
     assert new.group.ignored["answer to an earlier question"] == 1
     stage.crash(1)
     lost = cast(MultiPaxosReplica, stage.restart(1))
@@ -59,12 +59,12 @@ def test_outcomes_that_nobody_has_asked_for() -> None:
     stage, replica = begin()
     log, known = replica.state.log, replica.group.incarnations
     replica.on_message(2, Outcomes(known, (0, log.last), log.last_hash, (0, 0), 2, ()))
-    assert replica.outcomes.answers == {}
+    assert replica.outcomes.replies == {}
     replica.on_message(2, CompareOutcomes(known, (0, log.last), log.last_hash))
-    assert replica.outcomes.question is not None
+    assert replica.outcomes.request is not None
     for positions, values in (((0, log.last), (0,)), ((0,), (0,)), ((0, log.last), ())):
         replica.on_message(2, Outcomes(known, positions, log.last_hash, values, 2, ()))
-    assert sorted(replica.outcomes.answers) == [0]
+    assert sorted(replica.outcomes.replies) == [0]
     assert replica.group.ignored["outcomes that are not compared now"] == 4
     stage.run(100 * MS)
 

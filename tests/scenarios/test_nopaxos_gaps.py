@@ -33,10 +33,10 @@ def test_a_follower_asks_for_just_the_positions_that_it_lacks():
 def test_a_late_copy_of_the_answer_takes_back_nothing_that_is_matched():
     stage, position = with_gap()
     stage.deliver(GapRequest)
-    [answer] = stage.waiting(GapCommit)
+    [reply] = stage.waiting(GapCommit)
     stage.run(50 * MS)
     assert stage.replicas[1].ordering.matched == position + 1
-    stage.deliver_one(answer, again=True)
+    stage.deliver_one(reply, again=True)
     assert stage.replicas[1].ordering.matched == position + 1
 
 

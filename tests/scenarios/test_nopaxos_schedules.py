@@ -127,8 +127,8 @@ def test_a_second_gap_is_asked_for_at_once() -> None:
         stage.in_flight.remove(lost)
     stage.settle()
     stage.fire(1, "gap")
-    (question,) = stage.waiting(GapRequest)
-    assert cast(GapRequest, question.message).last == first
+    (request,) = stage.waiting(GapRequest)
+    assert cast(GapRequest, request.message).last == first
     stage.settle()
     assert operations(replicas[1], first) == [b"1", b"2", b"3", b"4"]
 
@@ -542,8 +542,8 @@ def test_a_request_that_was_stamped_twice_runs_once() -> None:
     stage.fire(2, "gap")
     stage.deliver(GapRequest)
     stage.deliver(GapCommit)
-    answers = [cast(NoPaxosReply, flight.message) for flight in stage.waiting(NoPaxosReply)]
-    assert {answer.position for answer in answers} == {first}
+    replies = [cast(NoPaxosReply, flight.message) for flight in stage.waiting(NoPaxosReply)]
+    assert {reply.position for reply in replies} == {first}
     stage.deliver(NoPaxosReply)
     assert stage.results[handle] == b""
     assert logs(replicas, first) == [[b"x", b"x"]] * 3
@@ -669,8 +669,8 @@ def test_the_opening_of_a_dropped_session_is_not_answered_as_refused() -> None:
     session = replicas[0].state.results_at(1)
     replicas[0].state.sessions.undo(opening, [])
     replicas[0].answer_range(1, 1)
-    (answer,) = stage.waiting(NoPaxosReply)
-    assert cast(NoPaxosReply, answer.message).results == session
+    (reply,) = stage.waiting(NoPaxosReply)
+    assert cast(NoPaxosReply, reply.message).results == session
     assert client.metrics()["completed"] == 1
 
 

@@ -9,7 +9,7 @@ from typing import cast
 import msgspec
 import pytest
 from epochs import MS
-from test_cluster_started_anew import start_anew
+from test_cluster_started_anew import recreate_cluster
 from test_reconfiguration_under_faults import CODEC, PLANS, WALKS, Sum, Walk
 
 from kinds import all_if_thorough
@@ -90,9 +90,9 @@ class ObservedWalk(Walk):
         """Start the observer, without any state."""
         epochs, stage = self.epochs, self.epochs.last
         epochs.clients.pop(FOLLOWER, None)
-        for former in epochs.stages:
-            if former.nodes.pop(FOLLOWER, None) is not None:
-                former.ports[FOLLOWER].timers.clear()
+        for previous in epochs.stages:
+            if previous.nodes.pop(FOLLOWER, None) is not None:
+                previous.ports[FOLLOWER].timers.clear()
         port = FollowingPort(stage, FOLLOWER, self.random.randrange(1 << 30), False)
         port.clock = self.clock
         marks = stage.client()
@@ -144,7 +144,7 @@ class ObservedWalk(Walk):
 @pytest.mark.parametrize("plan", PLANS[:3], ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
 def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str, plan: Sequence[Sequence[int]]) -> None:
-    answers = 0
+    replies = 0
     for seed in range(WALKS + 1):
         walk = ObservedWalk(name, plan, seed, durable=bool(seed % 2))
         try:
@@ -152,8 +152,8 @@ def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str,
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
-        answers += walk.answers
-    assert answers > 10 * WALKS, "the walks show too little"
+        replies += walk.answers
+    assert replies > 10 * WALKS, "the walks show too little"
 
 
 class Announced(Sum):
@@ -212,12 +212,12 @@ class Observed:
         self.observer.reads.on_message(PROGRAM, StaleQuery(self.stage.now_ns, max_age_ns, READ))
         if within_ms:
             self.stage.run(within_ms * MS)
-        answers = [message for _, message in self.own.take_sent() if isinstance(message, StaleReply)]
-        if not answers:
+        replies = [message for _, message in self.own.take_sent() if isinstance(message, StaleReply)]
+        if not replies:
             return None
-        (answer,) = answers
-        assert answer.result is not None
-        return cast(int, CODEC.decode("read", answer.result))
+        (reply,) = replies
+        assert reply.result is not None
+        return cast(int, CODEC.decode("read", reply.result))
 
 
 @pytest.mark.parametrize("clock", ["boot_ns", "wall_ns"], ids=["sleep", "pause"])
@@ -264,7 +264,7 @@ def test_an_observer_refuses_a_result_that_is_too_large_as_members_do() -> None:
 def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     """It fetches a checkpoint in pieces of a few bytes."""
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
-    entries, pieces = list[Request](), list[CheckpointChunk]()
+    entries, chunks = list[Request](), list[CheckpointChunk]()
 
     def look(flight: InFlight) -> bool:
         if isinstance(flight.message, Entries) and flight.message.first == len(entries) + 1:
@@ -275,25 +275,25 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     observed.observe()
 
     def disturb(flight: InFlight) -> bool:
-        piece, take = flight.message, partial(observed.observer.on_message, flight.source)
-        if isinstance(piece, CheckpointChunk):
-            pieces.append(piece)
-            take(msgspec.structs.replace(piece, data=bytes(len(piece.data))))
-            take(piece)
+        chunk, take = flight.message, partial(observed.observer.on_message, flight.source)
+        if isinstance(chunk, CheckpointChunk):
+            chunks.append(chunk)
+            take(msgspec.structs.replace(chunk, data=bytes(len(chunk.data))))
+            take(chunk)
             take(Entries(1, entries, observed.life))
-            take(piece)
-            if piece.following is None:
-                take(pieces[0])
+            take(chunk)
+            if chunk.following is None:
+                take(chunks[0])
         return True
 
     observed.stage.run(500 * MS, disturb)
-    assert len(pieces) > 5
+    assert len(chunks) > 5
     assert observed.read(0) == 25
     observed.observer.on_message(0, Origin(0, observed.life, observed.observer.state.log.last_hash))
     assert observed.read(0) == 25
     observed.observe()
-    for piece in pieces:  # they were for a former process at this address
-        observed.observer.on_message(0, piece)
+    for chunk in chunks:  # they were for a former process at this address
+        observed.observer.on_message(0, chunk)
     observed.stage.run(500 * MS)
     assert observed.read(0) == 25
     assert observed.port.stopped is None
@@ -356,7 +356,7 @@ def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():
 def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
     observed = Observed()
     observed.add(5)
-    start_anew(observed.stage)
+    recreate_cluster(observed.stage)
     observed.stage.run(500 * MS)
     assert str(observed.port.stopped).startswith("the cluster was re-created")
 
@@ -375,7 +375,7 @@ def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_start
     stage.run(1_000 * MS, lambda flight: not (isinstance(flight.message, CheckpointChunk) and flight.message.place))
     assert observed.observer.reads.metrics()["fetched_bytes"]
     assert observed.port.stopped is None
-    start_anew(stage)
+    recreate_cluster(stage)
     stage.run(2_000 * MS)
     if has_entries:
         assert str(observed.port.stopped).startswith("the cluster was re-created")
@@ -426,9 +426,9 @@ def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
     observed = Observed()
     observed.add(1)
     observed.observer.reads.on_message(PROGRAM, StaleQuery(1, 10_000 * MS, CODEC.encode("add", ())))
-    ((_, answer),) = observed.own.take_sent()
-    assert isinstance(answer, StaleReply)
-    assert answer.result is None
+    ((_, reply),) = observed.own.take_sent()
+    assert isinstance(reply, StaleReply)
+    assert reply.result is None
 
 
 def test_an_observer_keeps_no_more_questions_than_it_has_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -456,17 +456,17 @@ def test_an_observer_gives_a_checkpoint_ahead_of_the_questions() -> None:
     """As members do."""
     observed = Observed(Limits(checkpoint_operations=10))
     observed.add(15)
-    question = FetchCheckpoint(0, b"", b"", 1)
+    request = FetchCheckpoint(0, b"", b"", 1)
     while "give" not in observed.own.timers:
-        observed.observer.reads.on_message(PROGRAM, question)
-        ((_, piece),) = observed.own.take_sent()
-        assert isinstance(piece, CheckpointChunk)
-        assert piece.following is not None
-        question = FetchCheckpoint(piece.position, piece.hash, piece.following, 1)
+        observed.observer.reads.on_message(PROGRAM, request)
+        ((_, chunk),) = observed.own.take_sent()
+        assert isinstance(chunk, CheckpointChunk)
+        assert chunk.following is not None
+        request = FetchCheckpoint(chunk.position, chunk.hash, chunk.following, 1)
     observed.observer.reads.on_timer("give")
-    ((_, piece),) = observed.own.take_sent()
-    assert isinstance(piece, CheckpointChunk)
-    assert piece.place == question.place
+    ((_, chunk),) = observed.own.take_sent()
+    assert isinstance(chunk, CheckpointChunk)
+    assert chunk.place == request.place
 
 
 def test_an_observer_answers_nobody_before_it_knows_the_cluster() -> None:
@@ -476,9 +476,9 @@ def test_an_observer_answers_nobody_before_it_knows_the_cluster() -> None:
     assert observed.own.take_sent() == []
     observed.add(1)
     observed.observer.reads.on_message(PROGRAM, Subscribe(1, None, ()))
-    ((_, answer),) = observed.own.take_sent()
-    assert isinstance(answer, Published)
-    assert answer.life == observed.life
+    ((_, reply),) = observed.own.take_sent()
+    assert isinstance(reply, Published)
+    assert reply.life == observed.life
 
 
 def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for_now():
@@ -492,7 +492,7 @@ def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for
         observed.observer.reads.on_message(PROGRAM, Subscribe(number, None, ()))
         observed.stage.run(500 * MS)
     observed.add(1)
-    assert [value for _, answer in observed.own.take_sent() for _, made in answer.events for _, _, value in made] == [b"\x04"]
+    assert [value for _, reply in observed.own.take_sent() for _, made in reply.events for _, _, value in made] == [b"\x04"]
 
 
 def test_an_observer_that_is_cut_off_stops_saying_that_there_is_no_news():

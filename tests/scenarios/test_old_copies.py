@@ -320,8 +320,8 @@ def test_the_directory_of_a_clone_is_refused_though_more_was_written_into_it(nam
 
 def answer(copies, source, incarnation, *rest):
     """What r1, which resumes, is told by another replica."""
-    (question,) = {flight.message for flight in copies.stage.waiting(GetWritten, source=1)}
-    copies.replicas[1].on_message(source, WrittenReply(question.nonce, incarnation, *rest))
+    (request,) = {flight.message for flight in copies.stage.waiting(GetWritten, source=1)}
+    copies.replicas[1].on_message(source, WrittenReply(request.nonce, incarnation, *rest))
 
 
 def test_a_directory_of_another_life_is_refused_by_a_majority_and_admitted_by_none_of_it(monkeypatch):
@@ -440,11 +440,11 @@ def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.M
     assert [event for address, event, _ in stage.reports if address == 1].count("waits to resume") == 1
     r1 = copies.replicas[1]
     stage.fire(1, "resumption")
-    (question,) = (cast(GetWritten, flight.message) for flight in stage.waiting(GetWritten, source=1, to=0))
+    (request,) = (cast(GetWritten, flight.message) for flight in stage.waiting(GetWritten, source=1, to=0))
     stage.lose()
     for incarnation in (new_incarnation(2, b"another life", 0), 0, r1.group.incarnation):
         assert not r1.group.in_service
-        r1.on_message(0, WrittenReply(question.nonce, incarnation, 0))
+        r1.on_message(0, WrittenReply(request.nonce, incarnation, 0))
     assert r1.group.in_service
     assert "resumption" not in stage.ports[1].timers
     assert copies.stopped() == []

@@ -17,9 +17,9 @@ PLACES = tuple(("127.0.0.1", 7_000 + number) for number in range(5))
 
 
 def ask(stage, places, passed_over=()):
-    answers, question = [], partial(Reconfigure, epoch=0, replicas=places)
-    stage.nodes[OPERATOR] = OperatorRequest(stage._port(OPERATOR), stage.config, question, ReconfigureReply, answers.append, passed_over)
-    return answers
+    replies, request = [], partial(Reconfigure, epoch=0, replicas=places)
+    stage.nodes[OPERATOR] = OperatorRequest(stage._port(OPERATOR), stage.config, request, ReconfigureReply, replies.append, passed_over)
+    return replies
 
 
 def pause(stage, duration_ns):
@@ -35,7 +35,7 @@ def pause(stage, duration_ns):
 def test_a_leader_that_wakes_does_not_refuse_and_then_obey(steps):
     cluster = Epochs(protocol("adaptive"), 1, lambda: newest(KeyValueStore))
     stage = cluster.last
-    answers = ask(stage, PLACES[:3])
+    replies = ask(stage, PLACES[:3])
     for _ in range(steps):
         stage.deliver()
     first, *later = pause(stage, 1_200 * MS)
@@ -44,41 +44,41 @@ def test_a_leader_that_wakes_does_not_refuse_and_then_obey(steps):
         cluster.wait_to_join(place)
     stage.in_flight += later
     stage.run(100 * MS)
-    (answer,) = answers
-    assert (stage.ports[0].successor is None) == bool(answer.reason)
-    assert "may still apply" not in answer.reason
+    (reply,) = replies
+    assert (stage.ports[0].successor is None) == bool(reply.reason)
+    assert "may still apply" not in reply.reason
 
 
 def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
     cluster = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore))
     stage = cluster.last
     stage.run(100 * MS)
-    answers = ask(stage, PLACES)
+    replies = ask(stage, PLACES)
     stage.deliver(source=OPERATOR)
     stage.lose(ReconfigureReply)
     stage.deliver(to=OPERATOR)
     queued = pause(stage, 3_000 * MS)
     assert any(isinstance(flight.message, Reconfigure) for flight in queued)
-    (answer,) = answers
-    assert answer.reason.startswith("no process waits")
-    assert answer.reason.endswith("may still apply it")
+    (reply,) = replies
+    assert reply.reason.startswith("no process waits")
+    assert reply.reason.endswith("may still apply it")
 
 
 def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
     stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
     stage.run(100 * MS)
     stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
-    answers = ask(stage, PLACES[1:4])
+    replies = ask(stage, PLACES[1:4])
     stage.run(10 * MS, lambda flight: {flight.source, flight.destination} == {0, OPERATOR})
-    (answer,) = answers
-    assert answer.reason.startswith("127.0.0.1:7000 acts as the leader, but cannot reach a majority")
+    (reply,) = replies
+    assert reply.reason.startswith("127.0.0.1:7000 acts as the leader, but cannot reach a majority")
 
 
 def test_a_former_leader_that_is_passed_over_does_not_answer_for_the_present_one():
     stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
     stage.run(100 * MS)
     stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
-    answers = ask(stage, PLACES[1:4], passed_over=[0])
+    replies = ask(stage, PLACES[1:4], passed_over=[0])
     stage.run(10 * MS, lambda flight: OPERATOR in (flight.source, flight.destination))
-    (answer,) = answers
-    assert answer.reason.startswith("no process waits")
+    (reply,) = replies
+    assert reply.reason.startswith("no process waits")

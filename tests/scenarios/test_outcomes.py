@@ -78,7 +78,7 @@ def stopped(stage: Stage) -> dict[int, str]:
 
 def test_a_replica_that_stops_blames_no_operation_whose_results_are_equal():
     _, (replica, *_), _ = stage_of("adaptive")
-    replica.outcomes.answers = dict.fromkeys(range(3), SimpleNamespace(results=(b"1",)))
+    replica.outcomes.replies = dict.fromkeys(range(3), SimpleNamespace(results=(b"1",)))
     assert "at the latest: the operation is not known." in replica.outcomes._reason(2, {0: 7, 1: 8, 2: 8}, 8)
 
 
@@ -251,14 +251,14 @@ def test_nonsense_about_outcomes_is_ignored() -> None:
     assert r0.group.ignored["a comparison of no positions"] == 4
     r0.on_message(1, CompareOutcomes(known, (1 << 40, 1 << 41), summary))
     r0.on_message(1, Outcomes(known, (last,), summary, (), 1, ()))
-    assert r0.outcomes.question is None
+    assert r0.outcomes.request is None
     for position in range(1, 40):
         r0.on_message(1, StateDigest(known, position << 40, b"", 0, 9))
-    assert len(r0.outcomes.told) == 4
+    assert len(r0.outcomes.digests) == 4
     r0.check_invariants()
     assert stopped(stage) == {}
     r0.on_message(1, CompareOutcomes(known, tuple(range(last - 16, last + 1)), summary))
-    assert r0.outcomes.question is not None
+    assert r0.outcomes.request is not None
 
 
 def test_one_comparison_goes_on_at_a_time_and_without_a_majority_they_become_rare() -> None:
@@ -270,14 +270,14 @@ def test_one_comparison_goes_on_at_a_time_and_without_a_majority_they_become_rar
         """Whether a comparison begins, which the others answer."""
         stage.lose()
         r0.outcomes.compare(last)
-        has_begun = r0.outcomes.question is not None
+        has_begun = r0.outcomes.request is not None
         assert len(stage.waiting(CompareOutcomes)) == len(stage.waiting(Outcomes)) == 2 * has_begun
         r0.outcomes.compare(last)
         assert len(stage.waiting(CompareOutcomes)) == 2 * has_begun
-        while (question := r0.outcomes.question) is not None:
+        while (request := r0.outcomes.request) is not None:
             for peer in (1, 2):
-                values = (peer,) * len(question.positions)
-                r0.on_message(peer, Outcomes(r0.group.incarnations, question.positions, question.hash, values, peer, ()))
+                values = (peer,) * len(request.positions)
+                r0.on_message(peer, Outcomes(r0.group.incarnations, request.positions, request.hash, values, peer, ()))
         return has_begun
 
     begun = []
@@ -299,7 +299,7 @@ def test_a_comparison_ends_when_all_agree_and_only_who_is_silent_is_asked_again(
     stage.fire(0, "outcomes")
     assert [flight.destination for flight in stage.waiting(CompareOutcomes)] == [2]
     stage.settle()
-    assert r0.outcomes.question is None
+    assert r0.outcomes.request is None
     assert "outcomes differ" not in [event for _, event, _ in stage.reports]
 
 
@@ -308,11 +308,11 @@ def test_of_two_comparisons_the_one_of_fewer_positions_goes_on() -> None:
     known, last, summary = r0.group.incarnations, r0.state.log.last, r0.state.log.last_hash
     for positions in ((0, last), (last - 1, last), (last - 2, last - 1, last)):
         r0.on_message(1, CompareOutcomes(known, positions, summary))
-    assert r0.outcomes.question is not None
-    assert r0.outcomes.question.positions == (last - 1, last)
+    assert r0.outcomes.request is not None
+    assert r0.outcomes.request.positions == (last - 1, last)
     r0.on_message(1, Outcomes(known, (last - 1, last), summary, (0, 0), 1, ()))
     r0.on_message(2, CompareOutcomes(known, (last - 1, last), summary))
-    assert sorted(r0.outcomes.answers) == [0, 1], "the same question is no new one"
+    assert sorted(r0.outcomes.replies) == [0, 1], "the same question is no new one"
 
 
 def test_a_majority_is_needed_against_a_checkpoint() -> None:
@@ -322,13 +322,13 @@ def test_a_majority_is_needed_against_a_checkpoint() -> None:
         call(stage, client, 50 * MS)
     checkpoint = r0.state.checkpoint
     assert checkpoint is not None
-    r0.outcomes.told.clear()
+    r0.outcomes.digests.clear()
     r0.outcomes.announce_checkpoint(checkpoint, 5)
-    told = StateDigest(r0.group.incarnations, checkpoint.position, checkpoint.hash, 6, 1)
-    for source, digest in ((1, told), (2, msgspec.structs.replace(told, hash=b"another", copied_from=2))):
+    reported = StateDigest(r0.group.incarnations, checkpoint.position, checkpoint.hash, 6, 1)
+    for source, digest in ((1, reported), (2, msgspec.structs.replace(reported, hash=b"another", copied_from=2))):
         r0.on_message(source, digest)
         assert stopped(stage) == {}
-    r0.on_message(2, msgspec.structs.replace(told, copied_from=2))
+    r0.on_message(2, msgspec.structs.replace(reported, copied_from=2))
     assert list(stopped(stage)) == [0]
 
 
@@ -371,7 +371,7 @@ def test_who_does_not_know_its_own_outcome_does_not_judge(name: str) -> None:
     summary = log.hash_at(position)
     assert bool(log.entry_at(log.last - 1).operations) is False
     r0.outcomes._begin(CompareOutcomes(known, (position,), summary))
-    r0.outcomes.answers[0] = msgspec.structs.replace(r0.outcomes.answers[0], values=(None,))
+    r0.outcomes.replies[0] = msgspec.structs.replace(r0.outcomes.replies[0], values=(None,))
     for peer, value in ((1, 7), (2, 7), (3, 7), (4, 8)):
         r0.on_message(peer, Outcomes(known, (position,), summary, (value,), peer, ()))
     assert r0.outcomes.undecided == position
@@ -383,7 +383,7 @@ def test_a_leader_that_a_majority_contradicts_is_suspected() -> None:
     _, (_, r1, _), _ = stage_of("adaptive")
     known, last, summary = r1.group.incarnations, r1.state.log.last, r1.state.log.last_hash
     r1.on_message(2, CompareOutcomes(known, (last - 1, last), summary))
-    before, own = r1.outcomes.answers[1].values
+    before, own = r1.outcomes.replies[1].values
     for peer, value in ((2, own), (0, 7)):
         assert 1 not in r1.detector.suspects
         r1.on_message(peer, Outcomes(known, (last - 1, last), summary, (before, value), peer, ()))
@@ -431,7 +431,7 @@ def test_a_copy_is_none_any_more_when_others_than_its_source_have_its_state(
         call(stage, client, 50 * MS)
     checkpoint = r2.state.checkpoint
     assert checkpoint is not None
-    r2.outcomes.told.clear()
+    r2.outcomes.digests.clear()
     r2.transfer.set_origin(copied_from)
     r2.outcomes.announce_checkpoint(checkpoint, 5)
     for source in (*equal, *other):
@@ -447,7 +447,7 @@ def test_each_comparison_waits_for_all_answers() -> None:
     for _ in range(2):
         r0.outcomes.compare(r0.state.log.last)
         waited.append(0)
-        while r0.outcomes.question is not None:
+        while r0.outcomes.request is not None:
             stage.lose()
             stage.fire(0, "outcomes")
             waited[-1] += 1
@@ -460,7 +460,7 @@ def test_a_comparison_of_what_was_rolled_back_ends() -> None:
     stage.lose()
     r0.outcomes._begin(CompareOutcomes(r0.group.incarnations, (1, last), r0.state.log.last_hash))
     r0.outcomes._ask(1, last + 1)
-    assert r0.outcomes.question is None
+    assert r0.outcomes.request is None
     assert not stage.in_flight
 
 
@@ -493,10 +493,10 @@ def test_copies_get_their_votes_when_all_have_equal_checkpoints_and_else_say_who
     stage, replicas, client = stage_of("adaptive", checkpoint_operations=5)
     for _ in range(6):
         call(stage, client, 50 * MS)
-    for replica, source, told in zip(replicas, sources, (5, 5, digest), strict=True):
-        replica.outcomes.told.clear()
+    for replica, source, reported in zip(replicas, sources, (5, 5, digest), strict=True):
+        replica.outcomes.digests.clear()
         replica.transfer.set_origin(source)
-        replica.outcomes.announce_checkpoint(replica.state.checkpoint, told)
+        replica.outcomes.announce_checkpoint(replica.state.checkpoint, reported)
     stage.deliver(StateDigest)
     assert tuple(replica.transfer.copied_from for replica in replicas) == ((0, 1, 2) if digest == 5 else sources)
     assert [replica.metrics()["unequal"] for replica in replicas] == ([[], [], []] if digest == 5 else [[2], [2], [0, 1]])

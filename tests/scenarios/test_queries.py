@@ -269,11 +269,11 @@ def test_answers_to_a_query_that_make_no_sense_are_ignored() -> None:
 
 def test_an_observer_is_told_after_which_position_a_query_was_answered() -> None:
     cluster = Cluster("adaptive")
-    told: list[tuple[int, bytes, int]] = []
-    cluster.client.on_answered = lambda position, summary, calls: told.append((position, summary, len(calls)))
+    reported: list[tuple[int, bytes, int]] = []
+    cluster.client.on_answered = lambda position, summary, calls: reported.append((position, summary, len(calls)))
     assert cluster.call("read", reads=True) == 1
     log = cluster.replicas[0].state.log
-    assert told == [(log.last, log.last_hash, 1)]
+    assert reported == [(log.last, log.last_hash, 1)]
 
 
 @pytest.mark.parametrize("is_first", [False, True])

@@ -182,9 +182,9 @@ def test_which_members_a_leader_refuses(wanted: list[int], reason: str) -> None:
     epochs = Epochs(protocol("adaptive"), 3, machine)
     for place in places(3, 4):
         epochs.wait_to_join(place)
-    answer = epochs.reconfigure(*places(*wanted))
-    assert answer.startswith(reason)
-    assert bool(answer) is bool(reason)
+    reply = epochs.reconfigure(*places(*wanted))
+    assert reply.startswith(reason)
+    assert bool(reply) is bool(reason)
     assert len(epochs.stages) == 1
 
 
@@ -210,14 +210,14 @@ def test_a_process_that_waits_no_more_does_not_become_a_member() -> None:
 def test_only_an_admin_changes_the_members_and_only_those_it_has_seen() -> None:
     epochs = Epochs(protocol("adaptive"), 3, machine)
     epochs.wait_to_join(places(3)[0])
-    leader, answers = epochs.replica(places(0)[0]), list[str]()
+    leader, replies = epochs.replica(places(0)[0]), list[str]()
     for source, epoch in ((address_for(Role.WRITER, 1), 0), (OPERATOR, 1), (OPERATOR, 0)):
         order(leader, source, Reconfigure(1, epoch, tuple(places(0, 1, 3))))
         (flight,) = epochs.last.waiting(ReconfigureReply, to=source)
         assert isinstance(flight.message, ReconfigureReply)
-        answers.append(flight.message.reason)
+        replies.append(flight.message.reason)
         epochs.last.lose(ReconfigureReply)
-    assert answers == [
+    assert replies == [
         "this command requires an admin key",
         "the membership has changed meanwhile; check it with stretto member list, then retry",
         "",
@@ -229,20 +229,20 @@ def test_all_whom_it_concerns_are_told_of_the_next_epoch() -> None:
     client, waits = epochs.client(), OPERATOR + 1
     epochs.last.call(client, CODEC.encode("put", (b"a", b"1")))
     epochs.run(100 * MS)
-    stage, told = epochs.last, set[int]()
+    stage, reported = epochs.last, set[int]()
     epochs.wait_to_join(places(3)[0])
     leader = epochs.replica(places(0)[0])
     leader.on_message(waits, Join(places(4)[0], 1))
 
     def note(flight: InFlight) -> bool:
         if isinstance(flight.message, NewEpoch) and flight.source == 0:
-            told.add(flight.destination)
+            reported.add(flight.destination)
         return True
 
     order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(500 * MS, note)
     assert stage.ports[0].successor is not None
-    assert told == {OPERATOR, waits, *epochs.clients}
+    assert reported == {OPERATOR, waits, *epochs.clients}
     # Whoever wants to become a member later is told, too.
     leader.on_message(waits + 1, Join(places(5)[0], 1))
     assert stage.waiting(NewEpoch, to=waits + 1)
@@ -422,9 +422,9 @@ def test_only_a_rescue_copies_a_member_that_counts_as_lost(rescues: bool, checkp
     for number in range(20):
         epochs.last.call(client, CODEC.encode("put", (b"%d" % number, bytes(100))))
         epochs.run(50 * MS)
-    membership, former = unheard_change(epochs)
+    membership, previous = unheard_change(epochs)
     stage = epochs.stage_of(membership)
-    r1 = stage.enter(1, Start(membership=membership, incarnation=membership.incarnations[1] + (1 << 40), former=former))
+    r1 = stage.enter(1, Start(membership=membership, incarnation=membership.incarnations[1] + (1 << 40), former=previous))
     done, records, life = [], [], membership.life
     stage.nodes[OPERATOR] = Copying(
         stage._port(OPERATOR), stage.config, 1, r1.state.log.last, records.clear, records.append, lambda: done.append(1), rescues, life=life
@@ -566,11 +566,11 @@ def test_an_old_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name
 
     alone = Stage(protocol(name), 1, machine, durable=True)
     alone.crash(0)
-    former = alone._begin(0, Start(records=copy))
+    previous = alone._begin(0, Start(records=copy))
     stray = alone.client()
     for _ in range(calls - 1):
         put(alone, stray, b"stray")
-    stage.enter(0, Start(membership=stage.membership, incarnation=incarnation, former=former))
+    stage.enter(0, Start(membership=stage.membership, incarnation=incarnation, former=previous))
     stage.run(2_000 * MS)
     assert [stage.ports[index].stopped for index in (1, 2)] == [None, None]
     assert stage.ports[0].stopped is not None or calls == 1

@@ -341,12 +341,12 @@ def test_an_incarnation_that_never_came_into_service_blocks_no_later_one() -> No
     r1 = restart(stage, 1)
     stage.run(100 * MS)
     assert r1.group.in_service
-    former = tuple(incarnation + (index == 1) for index, incarnation in enumerate(r1.group.incarnations))
-    assert start_number(former[1]) == start_number(r1.group.incarnation)
-    r0.group.learn(former)
+    previous = tuple(incarnation + (index == 1) for index, incarnation in enumerate(r1.group.incarnations))
+    assert start_number(previous[1]) == start_number(r1.group.incarnation)
+    r0.group.learn(previous)
     complete(stage, client, b"a")
     assert r1.group.in_service
-    assert r1.group.incarnation > former[1]
+    assert r1.group.incarnation > previous[1]
     assert r0.group.incarnations[1] == r1.group.incarnation
     assert r1.state.log.hash_at(r1.state.committed) == r0.state.log.hash_at(r0.state.committed)
 
@@ -401,7 +401,7 @@ def test_starts_that_only_one_peer_has_heard_of_do_not_stop_a_later_one(asks_the
     assert r4.group.incarnations == witness.group.incarnations
 
 
-def answer_as(replica, peer, incarnations, *, in_service=True):
+def reply_as(replica, peer, incarnations, *, in_service=True):
     """A peer that knows these incarnations answers the question of a replica that has lost its state."""
     replica.on_message(peer.group.index, IncarnationsReply(replica.startup._nonce, peer.group.first, incarnations, True, in_service))
 
@@ -411,11 +411,11 @@ def test_a_number_does_not_count_from_a_peer_that_has_lost_its_state_since():
     stage, (r0, r1, r2, r3, _) = stage_of(5)
     stage.crash(4)
     r4 = restart(stage, 4)
-    answer_as(r4, r0, later(r0, 4))
+    reply_as(r4, r0, later(r0, 4))
     for peer in (r1, r2):
-        answer_as(r4, peer, later(peer, 0, 4))
+        reply_as(r4, peer, later(peer, 0, 4))
     assert r4.group.status is Status.LOST_STATE
-    answer_as(r4, r3, later(r3, 0, 4))
+    reply_as(r4, r3, later(r3, 0, 4))
     assert start_number(r4.group.incarnation) == 3
 
 
@@ -424,9 +424,9 @@ def test_peers_that_know_a_lower_number_do_not_confirm_a_higher_one():
     stage, (r0, r1, r2, _, _) = stage_of(5)
     stage.crash(4)
     r4 = restart(stage, 4)
-    answer_as(r4, r0, later(r0, 4))
+    reply_as(r4, r0, later(r0, 4))
     for peer in (r1, r2):
-        answer_as(r4, peer, peer.group.incarnations, in_service=False)
+        reply_as(r4, peer, peer.group.incarnations, in_service=False)
     assert r4.group.status is Status.LOST_STATE
 
 
@@ -503,9 +503,9 @@ def test_who_fetches_the_log_of_a_view_that_admits_it_asks_all_to_recover() -> N
     assert stage.replicas[1].metrics()["status"] == "recovering"
     stage.lose()
     stage.fire(1, "startup")
-    questions = {flight.destination: flight.message for flight in stage.waiting(Recover, source=1)}
-    assert questions.keys() == {0, 2}
-    assert all(isinstance(question, Recover) and question.view == stage.replicas[1].view for question in questions.values())
+    requests = {flight.destination: flight.message for flight in stage.waiting(Recover, source=1)}
+    assert requests.keys() == {0, 2}
+    assert all(isinstance(request, Recover) and request.view == stage.replicas[1].view for request in requests.values())
 
 
 def test_bootstrap_of_a_known_replica_ends_in_recovery() -> None:

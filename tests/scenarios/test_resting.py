@@ -233,13 +233,13 @@ def test_a_watch_waits_however_often_it_is_due_during_a_rest():
 
 
 def test_the_host_learns_when_a_rest_begins_and_ends(monkeypatch):
-    told = {}
-    monkeypatch.setattr(StagePort, "rest", lambda port, is_resting: told.update({port.address: is_resting}))
+    reported = {}
+    monkeypatch.setattr(StagePort, "rest", lambda port, is_resting: reported.update({port.address: is_resting}))
     stage, client = quiescence("adaptive")
-    assert told == dict.fromkeys(range(3), True)
+    assert reported == dict.fromkeys(range(3), True)
     stage.call(client, b"x")
     stage.settle()
-    assert told == dict.fromkeys(range(3), False)
+    assert reported == dict.fromkeys(range(3), False)
 
 
 def test_the_sequencer_rests_with_the_leader_and_hears_nothing_from_followers():

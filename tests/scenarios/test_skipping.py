@@ -301,10 +301,10 @@ def test_when_an_operation_was_interrupted_none_is_executed_in_the_same_burst() 
 def test_a_client_is_told_of_an_endless_operation_only_for_the_request_that_is_given_up():
     cluster = Cluster("adaptive")
     replica, request = cluster.replicas[1], Request(1 << 20, 7, 2, 0, 0, (b"a", b"slow"))
-    for given_up, told in [((7, 1), []), ((7, 2), [(7, 2, 1)])]:
+    for given_up, reported in [((7, 1), []), ((7, 2), [(7, 2, 1)])]:
         replica.skipping.interrupted = given_up
         replica.on_interrupted(request, 1)
-        assert [flight.message for flight in cluster.stage.waiting(ResultReply)] == [ResultReply(b"", None, each) for each in told]
+        assert [flight.message for flight in cluster.stage.waiting(ResultReply)] == [ResultReply(b"", None, each) for each in reported]
 
 
 def test_only_what_runs_is_interrupted() -> None:
@@ -370,9 +370,9 @@ def test_an_operator_is_told_once_and_for_all_what_became_of_a_request() -> None
         cluster.skip(*given_up[-1])
         assert leader.view == view
     cluster.skip(7, 1)
-    told = leader.metrics()["skipped"]
-    assert list(told) == [f"{session}:{number}" for session, number in (*given_up, (7, 1))]
-    ended, skipped, superseded, unknown = told.values()
+    reported = leader.metrics()["skipped"]
+    assert list(reported) == [f"{session}:{number}" for session, number in (*given_up, (7, 1))]
+    ended, skipped, superseded, unknown = reported.values()
     assert ended.startswith("it completed at position")
     assert skipped is None
     assert superseded.startswith("its client has sent its next")
@@ -385,7 +385,7 @@ def test_an_operator_is_told_once_and_for_all_what_became_of_a_request() -> None
     leader.shared.skipped = given_up[1]  # as a leader that has not heard yet that it is over
     leader.view_change.start_next("scenario")
     cluster.stage.run(300 * MS)
-    assert {str(replica.metrics()["skipped"]) for replica in cluster.replicas} == {str(told)}
+    assert {str(replica.metrics()["skipped"]) for replica in cluster.replicas} == {str(reported)}
 
 
 def test_a_request_is_skipped_by_one_view_and_not_by_those_after_it() -> None:

@@ -19,16 +19,16 @@ def test_answers_of_different_views_never_count_together() -> None:
     client = cast(SpeculativeClient, open_sessions(stage, 1)[0])
     handle = stage.call(client, b"x")
     stage.deliver(Request)
-    answers = [cast(SpeculativeReply, flight.message) for flight in stage.waiting(SpeculativeReply)]
-    assert len({answer.hash for answer in answers}) == 1
+    replies = [cast(SpeculativeReply, flight.message) for flight in stage.waiting(SpeculativeReply)]
+    assert len({reply.hash for reply in replies}) == 1
     stage.lose()
-    in_view_3 = [SpeculativeReply(3, one.position, one.hash, one.session, one.number, one.results, False) for one in answers]
-    client.on_message(0, answers[0])
-    client.on_message(1, answers[1])
+    in_view_3 = [SpeculativeReply(3, one.position, one.hash, one.session, one.number, one.results, False) for one in replies]
+    client.on_message(0, replies[0])
+    client.on_message(1, replies[1])
     client.on_message(2, in_view_3[2])
-    client.on_message(0, answers[0])
+    client.on_message(0, replies[0])
     client.on_message(1, in_view_3[1])
-    client.on_message(0, answers[0])
+    client.on_message(0, replies[0])
     assert handle not in stage.results
     client.on_message(0, in_view_3[0])
     assert stage.results[handle] == b""
@@ -40,12 +40,12 @@ def test_only_the_latest_answer_of_a_replica_counts() -> None:
     client = cast(SpeculativeClient, open_sessions(stage, 1)[0])
     handle = stage.call(client, b"x")
     stage.deliver(Request)
-    answers = [cast(SpeculativeReply, flight.message) for flight in stage.waiting(SpeculativeReply)]
+    replies = [cast(SpeculativeReply, flight.message) for flight in stage.waiting(SpeculativeReply)]
     stage.lose()
-    one = answers[1]
+    one = replies[1]
     other = SpeculativeReply(0, one.position, b"other", one.session, one.number, one.results, False)
-    for source, answer in ((0, answers[0]), (1, one), (1, other), (2, answers[2])):
-        client.on_message(source, answer)
+    for source, reply in ((0, replies[0]), (1, one), (1, other), (2, replies[2])):
+        client.on_message(source, reply)
         assert handle not in stage.results
     client.on_message(1, one)
     assert stage.results[handle] == b""
@@ -64,9 +64,9 @@ def test_a_client_reports_one_of_many_conflicts_in_each_tick() -> None:
     for flight in reversed(stage.waiting(Request, to=2)):
         stage.deliver_one(flight)
     stage.deliver(Request)
-    answers = stage.waiting(SpeculativeReply)
+    replies = stage.waiting(SpeculativeReply)
     for _ in range(2):
-        for flight in answers:
+        for flight in replies:
             client.on_message(flight.source, flight.message)
         (report,) = stage.waiting(Conflict)
         assert cast(Conflict, report.message).position == last + 2

@@ -73,7 +73,7 @@ def test_a_transfer_continues_over_view_changes() -> None:
     assert r0.state.committed == r1.state.committed == r2.state.committed + len(clients)
     held: list[InFlight] = []
 
-    def hold_pieces(flight: InFlight) -> bool:
+    def hold_chunks(flight: InFlight) -> bool:
         if isinstance(flight.message, Entries):
             held.append(flight)
         return not isinstance(flight.message, Entries)
@@ -83,7 +83,7 @@ def test_a_transfer_continues_over_view_changes() -> None:
         views += 1
         assert views < 10
         r0.view_change.start(r0.view + 3, "scenario")
-        stage.settle(hold_pieces)
+        stage.settle(hold_chunks)
         stage.deliver_one(held.pop(0), again=True)
-        stage.settle(hold_pieces)
+        stage.settle(hold_chunks)
     assert views > 2

@@ -28,18 +28,18 @@ def test_a_replica_that_restarts_in_its_first_start_knows_of_no_state():
 
 
 def test_first_incarnations_that_are_all_known_do_not_change():
-    stage, question = knowing_all()
+    stage, request = knowing_all()
     group = stage.replicas[0].group
     first, other = group.first, (0, group.first[1] ^ 1, 0)
-    stage.replicas[0].on_message(1, BootstrapReply(question.nonce, other, other, b""))
+    stage.replicas[0].on_message(1, BootstrapReply(request.nonce, other, other, b""))
     assert group.first == first
 
 
 def test_a_replica_in_its_first_start_learns_of_a_member_that_has_lost_its_state_since():
-    stage, question = knowing_all()
+    stage, request = knowing_all()
     replica = stage.replicas[0]
     known = later(replica, 2)
-    replica.on_message(1, BootstrapReply(question.nonce, replica.group.first, known, None))
+    replica.on_message(1, BootstrapReply(request.nonce, replica.group.first, known, None))
     assert replica.group.incarnations == known
 
 

@@ -41,7 +41,7 @@ def call(stage: Stage, client: Client, keep: Callable[[InFlight], bool] = lambda
     assert stage.results[handle] == b""
 
 
-@pytest.mark.usefixtures("never_rests")
+@pytest.mark.usefixtures("never_quiesces")
 def test_members_that_hear_nobody_one_after_the_other_do_not_replace_the_leader() -> None:
     """Each takes its suspicion back when it hears the others again, and those forget it, the leader too."""
     stage, replicas, client = stage_of("multipaxos", 3)

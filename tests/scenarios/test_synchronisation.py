@@ -54,10 +54,10 @@ def test_a_request_that_comes_again_is_answered_again(name: str, answering: list
     last = stage.replicas[0].state.log.last
     for copy in copies:
         stage.nodes[copy.destination].on_message(copy.source, copy.message)
-    answers = [flight for flight in stage.in_flight if flight.destination >= CLIENT_BASE]
-    assert [answer.source for answer in answers] == answering
-    assert all(cast(Any, answer.message).results == (b"",) for answer in answers)
-    assert all(getattr(answer.message, "committed", True) for answer in answers)
+    replies = [flight for flight in stage.in_flight if flight.destination >= CLIENT_BASE]
+    assert [reply.source for reply in replies] == answering
+    assert all(cast(Any, reply.message).results == (b"",) for reply in replies)
+    assert all(getattr(reply.message, "committed", True) for reply in replies)
     assert stage.replicas[0].state.log.last == last
 
 
@@ -130,8 +130,8 @@ def test_a_leader_that_repairs_its_log_asks_again_when_it_has_it() -> None:
     stage.fire(0, "sync")
     r0.on_message(CLIENT_BASE, Conflict(0, r0.state.log.last, ()))
     stage.deliver(Sync)
-    answers = stage.waiting(SyncReply)
-    for flight in [*answers, answers[0]]:
+    replies = stage.waiting(SyncReply)
+    for flight in [*replies, replies[0]]:
         r0.on_message(flight.source, flight.message)
     assert (r0.group.status, r0.transfer.repairs) == (Status.REPAIRING, 1)
     assert not stage.waiting(Sync)
@@ -152,8 +152,8 @@ def test_a_follower_with_another_log_says_nothing_about_the_leaders_results() ->
         stage.lose()
     stage.fire(0, "sync")
     stage.deliver(Sync, to=2)
-    (answer,) = stage.waiting(SyncReply)
-    assert cast(SyncReply, answer.message).outcome == r0.state.outcome_at(r0.state.log.last)
+    (reply,) = stage.waiting(SyncReply)
+    assert cast(SyncReply, reply.message).outcome == r0.state.outcome_at(r0.state.log.last)
     stage.deliver(SyncReply)
     assert r0.state.agreement == agreed
 
@@ -216,8 +216,8 @@ def test_a_follower_says_nothing_of_a_log_that_it_is_about_to_change() -> None:
     stage.deliver(Fetch)
     stage.deliver(Entries)
     assert operations(r4, first) == [b"a", b"b", b"c"]
-    (answer,) = stage.waiting(SyncReply, source=4)
-    assert cast(SyncReply, answer.message).hash == r0.state.log.hash_at(first + 2)
+    (reply,) = stage.waiting(SyncReply, source=4)
+    assert cast(SyncReply, reply.message).hash == r0.state.log.hash_at(first + 2)
 
 
 @pytest.mark.parametrize("further", [0, 1])
@@ -267,13 +267,13 @@ def test_a_follower_forwards_nothing_while_the_leader_waits_for_answers() -> Non
     stage.call(one, b"a")
     stage.deliver(Request)
     stage.fire(0, "sync")
-    question = stage.waiting(Sync, to=1)[0].message
+    request = stage.waiting(Sync, to=1)[0].message
     stage.lose()
     stage.call(two, b"b")
     stage.deliver(Request)
     for _ in range(3):
-        r1.on_message(0, question)
-    assert r0.state.log.last == r1.state.log.last == cast(Sync, question).position + 1
+        r1.on_message(0, request)
+    assert r0.state.log.last == r1.state.log.last == cast(Sync, request).position + 1
     assert not stage.waiting(Forward)
 
 

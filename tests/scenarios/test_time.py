@@ -264,8 +264,8 @@ def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it
 
 
 @pytest.mark.parametrize("away", [1, 2])
-@pytest.mark.parametrize(("step_s", "own_step_s", "most_lost_s"), [(-HOUR_S, -HOUR_S, 3.2), (-HOUR_S, 0, 3.2), (0, 0, 0.2)])
-def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, own_step_s, most_lost_s):
+@pytest.mark.parametrize(("step_s", "own_step_s", "max_lost_s"), [(-HOUR_S, -HOUR_S, 3.2), (-HOUR_S, 0, 3.2), (0, 0, 0.2)])
+def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, own_step_s, max_lost_s):
     """The leader dies, and the other follower forgets the time. A jump ahead would end leases early."""
     cluster = Cluster(durability="disk")
     life = cluster.replicas[away].hold()
@@ -278,7 +278,7 @@ def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_misse
     cluster.lifecycle.restart(cluster.replicas[3 - away])
     cluster.replicas[away].release(life)
     cluster.run(3)
-    assert -most_lost_s < cluster.ahead_s() - before_s < 0.2
+    assert -max_lost_s < cluster.ahead_s() - before_s < 0.2
 
 
 @pytest.mark.parametrize("dead", [0, 1])
@@ -377,13 +377,13 @@ def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_n
     while not (timed := [machine for machine in restarted if machine.node.clock.keeper.offset_ns is not None]):
         cluster.world.run(cluster.world.next_ns, 1_000)
     (leader,) = timed
-    leader_life = leader.hold()
+    leader_cluster_id = leader.hold()
     cluster.run(4)
     witness.release(life)
     cluster.run(4)
     assert cluster.ahead_s() < 1
     cluster.run(idle_s)
-    leader.release(leader_life)
+    leader.release(leader_cluster_id)
     cluster.run(2)
     assert cluster.ahead_s() < 2
 
@@ -396,12 +396,12 @@ def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_cl
     cluster.set_clocks(-HOUR_S)
     cluster.run(30)
     before_s = cluster.ahead_s()
-    staying_life = staying.hold()
+    staying_cluster_id = staying.hold()
     cluster.set_clocks(0)
     cluster.lifecycle.crash(cluster.replicas[0])
     cluster.run(10)
     returning.release(life)
-    staying.release(staying_life)
+    staying.release(staying_cluster_id)
     cluster.run(1)
     assert cluster.ahead_s() < before_s + 0.2
 

@@ -190,15 +190,15 @@ def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatc
 def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_ones_follower(monkeypatch):
     """The former leader believes that it hears a majority: a replica that says that it is busy names no view."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
-    former, successor, follower = cluster.replicas
-    monkeypatch.setattr(former.node.detector, "hears_majority", lambda: True)
-    with cluster.links.delayed(former, [successor, *cluster.clients], "both", CUT):
-        with cluster.links.delayed(former, [follower], "both", CUT):
+    previous, successor, follower = cluster.replicas
+    monkeypatch.setattr(previous.node.detector, "hears_majority", lambda: True)
+    with cluster.links.delayed(previous, [successor, *cluster.clients], "both", CUT):
+        with cluster.links.delayed(previous, [follower], "both", CUT):
             successor.wall_offset_ns = follower.wall_offset_ns = -HOUR_S * SECOND
             cluster.work(2)
-        monkeypatch.setattr(follower.node.view_change, "start_view", former.node.view_change.start_view)  # it tells of no later view
+        monkeypatch.setattr(follower.node.view_change, "start_view", previous.node.view_change.start_view)  # it tells of no later view
         cluster.work(30)
-        assert (former.node.view, successor.node.view) == (0, 1)
+        assert (previous.node.view, successor.node.view) == (0, 1)
     cluster.check_leases()
 
 
@@ -218,12 +218,12 @@ def test_a_cluster_grows_only_when_all_members_that_run_have_the_time(monkeypatc
 def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatch):
     """It has missed a new origin. Alone, it would go on with its former time, however far that is ahead."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
-    former, leader, staying = cluster.replicas
+    previous, leader, staying = cluster.replicas
     with monkeypatch.context() as deaf:
         deaf.setattr(staying.node.clock.keeper, "hear", lambda *_: None)
         with monkeypatch.context() as unheard:
             deafen(unheard, [leader], staying.address)
-            former.submit(former.node.view_change.start_led_by, leader.address, "a test")
+            previous.submit(previous.node.view_change.start_led_by, leader.address, "a test")
             cluster.work(1)
         staying.node.clock.keeper.offset_ns += SECOND // 10  # what slow answers have cost the others
         cluster.work(1)
@@ -255,7 +255,7 @@ def test_what_changes_of_leader_have_lost_does_not_come_back(monkeypatch):
     life = away.hold()
     for _ in range(30):
         with cluster.links.delayed(leader, [follower], "out", 0.2):
-            follower.node.clock._questions = 0  # so it asks often
+            follower.node.clock._polls = 0  # so it asks often
             follower.submit(lambda *_: follower.node.on_timer("clock"))
             cluster.run(0.6)
             cluster.lifecycle.crash(leader)

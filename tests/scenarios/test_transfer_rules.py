@@ -34,31 +34,31 @@ def test_entries_that_come_without_a_transfer_are_ignored():
 
 def test_entries_are_kept_only_for_a_replica_that_has_fetched_a_checkpoint():
     stage, _ = with_checkpoints()
-    giver = stage.replicas[0]
-    last = giver.state.committed
-    giver.on_message(1, FIRST_CHUNK)
+    sender = stage.replicas[0]
+    last = sender.state.committed
+    sender.on_message(1, FIRST_CHUNK)
     for taker in (1, 2):
-        giver.on_message(taker, Fetch(last, last))
-    assert giver.state.checkpoints.kept_after == {1: last - 1}
+        sender.on_message(taker, Fetch(last, last))
+    assert sender.state.checkpoints.kept_after == {1: last - 1}
 
 
 def test_the_next_checkpoint_releases_what_is_kept_for_a_replica_that_asks_no_more():
     stage, client = with_checkpoints()
-    giver = stage.replicas[0]
-    giver.on_message(1, FIRST_CHUNK)
-    giver.transfer._asked_at_ns[1] -= 60_000 * MS
+    sender = stage.replicas[0]
+    sender.on_message(1, FIRST_CHUNK)
+    sender.transfer._asked_at_ns[1] -= 60_000 * MS
     call(stage, client, 4)
-    assert giver.state.checkpoints.kept_after == {}
+    assert sender.state.checkpoints.kept_after == {}
 
 
 def test_a_giver_that_has_run_for_long_sends_more_chunks_ahead_with_each_question():
     stage, _ = with_checkpoints()
-    giver, port = stage.replicas[0], stage.ports[0]
+    sender, port = stage.replicas[0], stage.ports[0]
     stage.now_ns += 60_000 * MS
-    giver.on_message(1, FIRST_CHUNK)
+    sender.on_message(1, FIRST_CHUNK)
     for asked in range(2):
         chunk = stage.waiting(CheckpointChunk)[asked].message
-        giver.on_message(1, FetchCheckpoint(chunk.position, chunk.hash, chunk.following, FIRST_CHUNK.room))
+        sender.on_message(1, FetchCheckpoint(chunk.position, chunk.hash, chunk.following, FIRST_CHUNK.room))
         while "give" in port.timers:
             stage.fire(0, "give")
     assert len(stage.waiting(CheckpointChunk)) == 4

@@ -13,11 +13,11 @@ from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
 
 
 def test_a_restarted_server_tells_its_host_which_cluster_it_is(monkeypatch):
-    stage, told = Stage(UNREPLICATED, 1, NullMachine, durable=True), []
-    monkeypatch.setattr(StagePort, "identify", lambda port, first: told.append(first))
+    stage, reported = Stage(UNREPLICATED, 1, NullMachine, durable=True), []
+    monkeypatch.setattr(StagePort, "identify", lambda port, first: reported.append(first))
     stage.crash(0)
     server = stage.restart(0)
-    assert told == [server.group.first]
+    assert reported == [server.group.first]
 
 
 def test_a_restarted_server_commits_all_that_is_on_its_disk():

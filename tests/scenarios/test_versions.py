@@ -589,7 +589,7 @@ def test_a_view_starts_with_one_configuration_at_most() -> None:
     r1.view_change.suspect_leader()
     stage.settle(without())
     for replica in cluster.replicas:  # or the leader would want the file's settings again
-        replica.versions.told.clear()
+        replica.versions.reported.clear()
         replica.versions.spoken.clear()
     assert [replica.group.status for replica in cluster.replicas] == [Status.NORMAL] * 3
     r1.view_change.configure(Configuration(1, 11))
@@ -634,12 +634,12 @@ def test_messages_of_a_sealed_view_lead_to_the_next() -> None:
 
 def ask(cluster: Cluster, *without: int) -> UpgradeReply:
     """An operator asks for an upgrade without these replicas."""
-    stage, operator, answers = cluster.stage, CLIENT_BASE + 99, list[UpgradeReply]()
+    stage, operator, replies = cluster.stage, CLIENT_BASE + 99, list[UpgradeReply]()
     port = stage._port(operator)
-    stage.nodes[operator] = OperatorRequest(port, stage.config, lambda nonce: Upgrade(nonce, without), UpgradeReply, answers.append)
+    stage.nodes[operator] = OperatorRequest(port, stage.config, lambda nonce: Upgrade(nonce, without), UpgradeReply, replies.append)
     stage.run(300 * MS)
-    (answer,) = answers
-    return answer
+    (reply,) = replies
+    return reply
 
 
 def test_an_operator_may_leave_out_the_replicas_that_lack_the_new_version() -> None:
@@ -647,12 +647,12 @@ def test_an_operator_may_leave_out_the_replicas_that_lack_the_new_version() -> N
     assert cluster.call("add", 1) == 1
     for index in (0, 1):
         cluster.restart(index, Second)
-    answer = ask(cluster)
-    assert (answer.version, cluster.versions()) == (1, [1, 1, 1])
-    assert answer.reason == "version 1 is active, and not all know a later one (replica 0: 2, replica 1: 2, replica 2: 1)"
+    reply = ask(cluster)
+    assert (reply.version, cluster.versions()) == (1, [1, 1, 1])
+    assert reply.reason == "version 1 is active, and not all know a later one (replica 0: 2, replica 1: 2, replica 2: 1)"
     assert ask(cluster, 1, 2).reason == "these are not a majority: 1 of 3 replicas"
-    answer = ask(cluster, 2)
-    assert (answer.version, answer.reason) == (2, "")
+    reply = ask(cluster, 2)
+    assert (reply.version, reply.reason) == (2, "")
     assert cluster.versions()[:2] == [2, 2]
     assert "this replica's code is of version 1" in str(cluster.stage.ports[2].stopped)
     assert cluster.call("add", 2) == 12
@@ -675,15 +675,15 @@ def test_a_replica_hears_of_others_code_before_it_has_said_what_its_own_is() -> 
     stage.crash(1)
     r1 = cast(Replica, stage.restart(1))
     assert r1.group.status is Status.VIEW_CHANGE
-    said = cluster.replicas[0].versions.told[0]
+    said = cluster.replicas[0].versions.reported[0]
     r1.on_message(0, said)
-    assert r1.versions.told == {0: said}
+    assert r1.versions.reported == {0: said}
 
 
 def test_a_difference_is_reported_once_and_again_when_it_had_been_gone() -> None:
     cluster = Cluster("adaptive")
     r0 = cluster.replicas[0]
-    same = r0.versions.told[1]
+    same = r0.versions.reported[1]
     other = msgspec.structs.replace(same, signature=("another",))
     reported = []
     for said in (other, other, same, other):
@@ -695,7 +695,7 @@ def test_a_difference_is_reported_once_and_again_when_it_had_been_gone() -> None
 def test_a_leader_changes_no_configuration_before_it_has_entered_its_view():
     leader = Cluster("multipaxos").replicas[0]
     leader.view_change.start(3, "scenario")
-    for member, said in list(leader.versions.told.items()):
+    for member, said in list(leader.versions.reported.items()):
         leader.on_message(member, msgspec.structs.replace(said, known=msgspec.structs.replace(said.known, max_sessions=5)))
     assert leader.view == 3
 
@@ -776,8 +776,8 @@ def test_replicas_whose_code_fails_with_other_texts_have_equal_checkpoints():
         cluster.call("add", 1)
     assert [cluster.stage.ports[index].stopped for index in range(3)] == [None] * 3
     checkpoint = cluster.replicas[0].state.checkpoint
-    told = cluster.replicas[0].outcomes.told[checkpoint.position]
-    assert [(each.hash, each.digest) for each in told.values()] == [(checkpoint.hash, told[0].digest)] * 3
+    reported = cluster.replicas[0].outcomes.digests[checkpoint.position]
+    assert [(each.hash, each.digest) for each in reported.values()] == [(checkpoint.hash, reported[0].digest)] * 3
 
 
 class Doubling(First):

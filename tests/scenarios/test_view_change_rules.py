@@ -549,9 +549,9 @@ def test_the_log_of_a_view_is_committed_when_a_majority_has_entered_it() -> None
         committed.append(r1.state.committed == r1.state.log.last)
     assert committed == [False, True]
     assert not stage.waiting(ViewBegins), "it has begun already"
-    told = len(stage.waiting(Commit))
+    reported = len(stage.waiting(Commit))
     assert stage.deliver(ViewEntered) == 2
-    assert len(stage.waiting(Commit)) == told, "once is enough"
+    assert len(stage.waiting(Commit)) == reported, "once is enough"
 
 
 def test_entries_that_are_not_the_committed_ones_are_fetched_from_another() -> None:

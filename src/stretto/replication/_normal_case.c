@@ -365,8 +365,8 @@ static PyObject *
 NormalCase_reduce(NormalCase *self, PyObject *Py_UNUSED(ignored))
 {
     return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica,
-                         "preconditions", get_preconditions(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
-                         self->was_used ? Py_True : Py_False);
+                         "preconditions", get_preconditions(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False,
+                         "was_used", self->was_used ? Py_True : Py_False);
 }
 
 static int

@@ -105,7 +105,7 @@ class Rule:
     - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
     - `older`, `higher`: the action for a message about an older or a higher view than ours; None if
       it is not compared with our view.
-    - `names_life`: whether the message has a `ClusterId` that must be ours. A `PeerMessage` shows
+    - `has_cluster_id`: whether the message has a `ClusterId` that must be ours. A `PeerMessage` shows
       its cluster ID by its incarnations.
     - `is_order`: whether the message counts only with its sender's server nonce, which it uses up.
     """
@@ -116,7 +116,7 @@ class Rule:
     otherwise: Action = Action.IGNORE
     older: Action | None = None
     higher: Action | None = None
-    names_life: bool = False
+    has_cluster_id: bool = False
     is_order: bool = False
 
 
@@ -167,8 +167,8 @@ PEER_RULES: Rules = {
     **COMMON_RULES,
     Fetch: Rule((Sender.REPLICA, Sender.ADMIN), ANY_STATUS),
     FetchCheckpoint: Rule((Sender.REPLICA, Sender.ADMIN), ANY_STATUS),
-    Entries: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
-    CheckpointChunk: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
+    Entries: Rule(FROM_REPLICA, ANY_STATUS, has_cluster_id=True),
+    CheckpointChunk: Rule(FROM_REPLICA, ANY_STATUS, has_cluster_id=True),
     Bootstrap: Rule(FROM_REPLICA, (*HAS_STATE, Status.RECOVERING)),
     BootstrapReply: Rule(FROM_REPLICA, (Status.BOOTSTRAPPING,)),
     GetIncarnations: Rule(FROM_REPLICA, ANY_STATUS),
@@ -307,7 +307,7 @@ class Gate:
             return group.ignore("of a group of another size")
         if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_cluster(message.incarnations):
             return group.ignore("of another life of the cluster")
-        if rule.names_life and message.life != group.life:
+        if rule.has_cluster_id and message.life != group.life:
             return group.ignore("of another life of the cluster")
         if rule.is_order and group.server_nonces.take(source, message.server_nonce) is None:
             return group.ignore("a late or repeated order")

@@ -181,7 +181,7 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     if records and not replica.known and cluster.n == 1:
         replica.view = 0  # a single server had no views, and was in service at once
     if replica.view < 0:
-        return _converted_first_start(replica, index)
+        return _converted_bootstrap(replica, index)
     checkpoint, shift = replica.checkpoint, 0
     if checkpoint is None:
         machine = _encode({}) if cluster.is_service else cluster.initial
@@ -198,26 +198,26 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     ]
 
 
-def is_converted(log: Log, life: bytes, digest: bytes, n: int) -> bool:
-    """Whether the cluster ID `life` comes from converting this log, in a cluster with this digest and `n` replicas."""
-    return life == cluster_id_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
+def is_converted(log: Log, cluster_id: bytes, digest: bytes, n: int) -> bool:
+    """Whether the cluster ID `cluster_id` comes from converting this log, in a cluster with this digest and `n` replicas."""
+    return cluster_id == cluster_id_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
 
 
-def unconverted(log: Log, life: bytes) -> Log:
+def unconverted(log: Log, cluster_id: bytes) -> Log:
     """A converted log with its previous positions and hashes. Only these can be compared if the replicas had different checkpoints."""
     summary = log.hash_at(log.start)
-    former = Log(0 if summary == EMPTY_HASH else log.start, summary)
+    previous = Log(0 if summary == EMPTY_HASH else log.start, summary)
     names: dict[int, int] = {}
     for position, entry in enumerate(log.entries(log.start + 1), log.start + 1):
         session = names.get(entry.session, entry.session)
         request = FirstRequest(entry.client, session, entry.number, entry.time_ns, entry.entropy, b"".join(entry.operations))
-        former.append(cast("Request", request))  # a log only encodes its entries
+        previous.append(cast("Request", request))  # a log only encodes its entries
         if entry.session == OPEN_SESSION:
-            names[session_name(life, log.hash_at(position))] = former.last
-    return former
+            names[session_name(cluster_id, log.hash_at(position))] = previous.last
+    return previous
 
 
-def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
+def _converted_bootstrap(replica: _Replica, index: int) -> list[Message]:
     """The records of a replica that was not in service. Its bootstrap continues, unless it has lost its state since."""
     if not replica.known or replica.known[index] != replica.first_incarnation:
         return []
@@ -248,7 +248,7 @@ def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) ->
     return StoredChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
 
 
-def _converted_entries(replica: _Replica, life: bytes, summary: bytes) -> Iterable[Request]:
+def _converted_entries(replica: _Replica, cluster_id: bytes, summary: bytes) -> Iterable[Request]:
     """The entries of the log, with the names that their sessions have now."""
     names: dict[int, int] = {}
     for position, entry in enumerate(replica.entries, replica.start + 1):
@@ -257,5 +257,5 @@ def _converted_entries(replica: _Replica, life: bytes, summary: bytes) -> Iterab
         request = Request(entry.client, session, entry.number, entry.time_ns, entry.entropy, operations)
         summary = chain(summary, request)
         if entry.session == OPEN_SESSION:
-            names[position] = session_name(life, summary)
+            names[position] = session_name(cluster_id, summary)
         yield request

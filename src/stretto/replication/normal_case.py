@@ -41,7 +41,7 @@ from stretto.replication.rsm.sessions import SessionRecord
 from stretto.replication.rsm.state import NEVER, ReplicatedState
 
 
-class Answering(NamedTuple):
+class ReplyTemplate(NamedTuple):
     """A protocol's reply in the normal case: `reply(view, position, hash, session, number, results, *rest)`.
 
     `until`: the first position at which the protocol has more to do.
@@ -106,7 +106,7 @@ class SpeculatingReplica(PeerReplica):
     """A replica with a normal case. Every call of its host except `on_message` must close the normal case first."""
 
     @abstractmethod
-    def answering_at_once(self) -> Answering | None:
+    def reply_template(self) -> ReplyTemplate | None:
         """How `place` answers the next requests, if it only appends and answers them; else None."""
 
     def begin(self, start: Start) -> None:
@@ -120,11 +120,11 @@ class SpeculatingReplica(PeerReplica):
         group, state, admission = self.group, self.state, self.admission
         if self.port.durable or group.status is not Status.NORMAL or self.gate.accept != self.accept or state.is_sealed:
             return None
-        answering = self.answering_at_once()
-        if answering is None or not admission.is_open():
+        template = self.reply_template()
+        if template is None or not admission.is_open():
             return None
         log, effects, checkpoints = state.log, state.effects, state.checkpoints
-        until = min(answering.until, log.last + checkpoints.due_operations - state.operations, NEVER)
+        until = min(template.until, log.last + checkpoints.due_operations - state.operations, NEVER)
         return Preconditions(
             min(until, state.committed + admission.max_uncommitted),
             min(checkpoints.due_bytes, log.size_at(state.committed) + admission.max_uncommitted_bytes, NEVER),
@@ -138,9 +138,9 @@ class SpeculatingReplica(PeerReplica):
             state.made_events,
             state.machine.execute,
             self.port.send,
-            answering.reply,
+            template.reply,
             group.view,
-            answering.rest,
+            template.rest,
             admission.read_clock,
             admission,
             admission.due_ns,

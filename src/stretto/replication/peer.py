@@ -30,7 +30,7 @@ from stretto.replication.rsm.sessions import slot
 from stretto.replication.views.failure_detector import FailureDetector
 from stretto.replication.views.leader_transfer import LeadershipTransfer
 from stretto.replication.views.merge import commit_base, latest
-from stretto.replication.views.multicast_health import Hearing
+from stretto.replication.views.multicast_health import MulticastHealth
 from stretto.replication.views.quiescence import Quiescence
 from stretto.replication.views.view_change import ViewChange, ViewHooks
 
@@ -42,8 +42,10 @@ class PeerReplica(Replica):
     """
 
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
-        former = start.former.group if isinstance(start.former, Replica) else None
-        has_ended_last_epoch = former is not None and former.is_leader and former.successor is not None  # before its state is passed on
+        previous = start.former.group if isinstance(start.former, Replica) else None
+        has_ended_last_epoch = (
+            previous is not None and previous.is_leader and previous.successor is not None
+        )  # before its state is passed on
         if isinstance(start.former, PeerReplica) and start.membership is not None:
             start.former.view_change.barrier.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
@@ -58,7 +60,7 @@ class PeerReplica(Replica):
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
         self.add(LeadershipTransfer(shared, self.view_change))
         self.forwarding = self.add(Forwarding(shared))
-        self.hearing = self.add(Hearing(shared))
+        self.multicast_health = self.add(MulticastHealth(shared))
         reconfiguration = Reconfiguration(shared, self.clock, self.events.subscribers, self._heard_since, self.startup.note_observer)
         self.reconfiguration = self.add(reconfiguration)
         self.detector = self.add(FailureDetector(shared, self.view_change.on_busy, self._look))
@@ -137,7 +139,7 @@ class PeerReplica(Replica):
             return self.view_change.resume()
         self.state.end_epoch(self._membership)
         if self.amnesia_check.lacks_beginning and self.state.committed > self.group.begins_after:
-            return self.amnesia_check.stop_as_old_copy()
+            return self.amnesia_check.stop_as_stale_copy()
         if self.port.durable:
             for record in (EpochBegan(self.group.epoch, self.state.log.last > 0), *self.startup.records()):
                 self.port.persist(record)

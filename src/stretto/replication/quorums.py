@@ -72,14 +72,14 @@ class Tally(Generic[Answer]):
         self._voters = voters
         self._needed = needed
 
-    def add(self, voter: int, answer: Answer | None) -> Outcome:
+    def add(self, voter: int, reply: Answer | None) -> Outcome:
         """Count a reply. None agrees with no other reply. When this returns WON for the first time, the given reply is the winner."""
-        former = self.answers.get(voter)
-        if former is not None:
-            self._votes[former] -= 1
-        self.answers[voter] = answer
-        if answer is not None:
-            self._votes[answer] = votes = self._votes.get(answer, 0) + 1
+        previous = self.answers.get(voter)
+        if previous is not None:
+            self._votes[previous] -= 1
+        self.answers[voter] = reply
+        if reply is not None:
+            self._votes[reply] = votes = self._votes.get(reply, 0) + 1
             if votes >= self._needed:
                 return Outcome.WON
             if votes == len(self.answers):

@@ -110,16 +110,16 @@ class Replica(ABC):
 
     def _first_state(self, machine: StateMachine, start: Start) -> ReplicatedState:
         """Return an empty state or, after a change of members, the state that this process has already."""
-        former, observed, membership = start.former, start.observed, start.membership
+        previous, observed, membership = start.former, start.observed, start.membership
         if isinstance(observed, ReplicatedState) and membership is not None and observed.life == membership.life:
             observed.pass_on(membership)
             if self.port.durable and observed.persist is None:  # later records build on this state
                 for record in (EpochBegan(membership.epoch, False), *observed.records()):
                     self.port.persist(record)
             return observed
-        if isinstance(former, Replica) and membership is not None and former.group.life == membership.life:
-            former.state.pass_on(membership)
-            return former.state
+        if isinstance(previous, Replica) and membership is not None and previous.group.life == membership.life:
+            previous.state.pass_on(membership)
+            return previous.state
         state = ReplicatedState.at_first(machine, self.config.limits, self.repeats)
         if membership is not None:
             state.begin_life(membership.life)
@@ -204,9 +204,9 @@ class Replica(ABC):
         """
         shared, state = self.shared, self.state
         while state.has_batch:
-            news = state.take_news()
-            self.tell(news)
-            if news.checkpoint:
+            batch = state.take_news()
+            self.tell(batch)
+            if batch.checkpoint:
                 self.on_checkpoint()
             wish, shared.wish = shared.wish, None
             if wish is not None:
@@ -237,8 +237,8 @@ class Replica(ABC):
         self.on_message = self.gate.on_message
         self._replay(self.records_that_count(start.records))
         if isinstance(start.former, Replica):
-            for part, former in zip(self.parts, start.former.parts, strict=True):
-                part.take_over(former)
+            for part, previous in zip(self.parts, start.former.parts, strict=True):
+                part.take_over(previous)
         self.state.arrival = None  # a partly received checkpoint is fetched again
         if self.port.durable:
             self.state.persist = self.port.persist
@@ -290,10 +290,10 @@ class Replica(ABC):
         others = (record for part in self.parts if part is not self.startup for record in part.records())
         return [*began, *self.startup.records()], [outcome, *self.records_of_view(), *others]
 
-    def _compact(self, pieces: Sequence[StoredChunk]) -> None:
+    def _compact(self, chunks: Sequence[StoredChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
         before, after = self._surrounding_records()
-        self.port.compact([*before, *pieces, *self.state.records_after(pieces[-1].position), *after])
+        self.port.compact([*before, *chunks, *self.state.records_after(chunks[-1].position), *after])
 
     def _is_accepting(self) -> bool:
         return self.group.accepting

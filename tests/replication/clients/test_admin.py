@@ -12,9 +12,9 @@ from stretto.testing import RecordingPort
 
 
 def request(n: int) -> tuple[OperatorRequest[TransferReply], RecordingPort, list[TransferReply]]:
-    port, answers = RecordingPort(1 << 20, replicas=n), list[TransferReply]()
+    port, replies = RecordingPort(1 << 20, replicas=n), list[TransferReply]()
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)))
-    return OperatorRequest(port, config, lambda nonce: TransferLeadership(nonce, 2), TransferReply, answers.append), port, answers
+    return OperatorRequest(port, config, lambda nonce: TransferLeadership(nonce, 2), TransferReply, replies.append), port, replies
 
 
 def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int) -> int:
@@ -29,17 +29,17 @@ def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int)
 
 
 def test_it_probes_all_and_asks_the_one_that_answers() -> None:
-    node, port, answers = request(3)
+    node, port, replies = request(3)
     ((_, probe), *_) = port.sent
     assert isinstance(probe, GetNonce)
     assert port.take_sent() == [(replica, probe) for replica in range(3)]
     reply = TransferReply(lead(node, port, 1), 2, "no")
     for source, message in ((0, probe), (3, reply), (1, TransferReply(reply.nonce + 1, 2, ""))):
         node.on_message(source, message)
-    assert answers == []
+    assert replies == []
     for _ in range(2):
         node.on_message(1, reply)
-    assert answers == [reply]
+    assert replies == [reply]
     port.timers.clear()
     node.on_timer("ask")
     assert (port.sent, port.timers) == ([], {})
@@ -48,16 +48,16 @@ def test_it_probes_all_and_asks_the_one_that_answers() -> None:
 @pytest.mark.parametrize("answered", [0, 1])
 @pytest.mark.parametrize(("reason", "passed"), [("", ""), ("no", "no" + IN_DOUBT)])
 def test_a_refusal_is_in_doubt_while_another_copy_has_no_answer(answered: int, reason: str, passed: str) -> None:
-    node, port, answers = request(3)
+    node, port, replies = request(3)
     nonces = [lead(node, port, leader) for leader in (0, 1)]
     node.on_message(answered, TransferReply(nonces[answered], 2, reason))
-    assert [answer.reason for answer in answers] == [passed]
+    assert [reply.reason for reply in replies] == [passed]
 
 
 def test_it_asks_the_members_that_there_are_by_now() -> None:
-    node, port, answers = request(1)
+    node, port, replies = request(1)
     places = tuple(("127.0.0.1", port) for port in (1, 2, 3))
     node.follow(Membership(1, b"", b"", places, (0, 0, 0), 0, 0, b""))
     reply = TransferReply(lead(node, port, 2), 2, "")
     node.on_message(2, reply)
-    assert answers == [reply]
+    assert replies == [reply]

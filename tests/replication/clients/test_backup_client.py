@@ -93,8 +93,8 @@ def test_a_backup_begins_again_if_its_checkpoint_is_gone() -> None:
     backup.put(25)
     leader.state.checkpoints.release(BACKUP)
     later = ReplicatedState(backup.machine(), 10, 10)
-    for piece in leader.state.pieces():
-        later.replay(piece)
+    for chunk in leader.state.pieces():
+        later.replay(chunk)
     assert backup.finish() == later.snapshot()
     assert backup.begun == 2
 
@@ -146,9 +146,9 @@ def test_a_backup_that_is_complete_takes_nothing_more():
     wanted = leader.state.snapshot()
     assert backup.finish() == wanted
     backup.put(25)
-    piece = leader.state.read("late", leader.state.checkpoint, b"", 50)
-    assert piece.following is not None
-    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(piece, life=leader.state.life))
+    chunk = leader.state.read("late", leader.state.checkpoint, b"", 50)
+    assert chunk.following is not None
+    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(chunk, life=leader.state.life))
     backup.stage.lose()
     assert backup.begun == 1
     assert backup.finish() == wanted

@@ -60,10 +60,10 @@ def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause(
 
 
 def test_a_client_does_not_stamp_with_the_time_of_another_life():
-    port, former, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
-    clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=former)
+    port, previous, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
+    clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=previous)
     clock.take(0, late)
-    clock.set_cluster_tag(cluster_tag_of(former))
+    clock.set_cluster_tag(cluster_tag_of(previous))
     assert clock.stamp() == T
     port.advance(MS)
     clock.set_cluster_tag(cluster_tag_of(present))
@@ -101,19 +101,19 @@ def test_a_client_makes_do_with_a_minority_only_until_a_majority_answers_again()
     port = ClockPort(CLIENT)
     clock = ClientClock(port, 3, None)
 
-    def questions_until_known():
-        for questions in range(1, 20):
+    def polls_until_known():
+        for requests in range(1, 20):
             port.advance(10 * MS)
             clock.ask(10 * MS)
             clock.take(0, reply(port, FRESH))
             if clock.is_known:
-                return questions
+                return requests
         return None
 
-    assert questions_until_known() == 6
+    assert polls_until_known() == 6
     clock.take(1, reply(port, FRESH))
     port.advance(HOUR)
-    assert questions_until_known() == 6
+    assert polls_until_known() == 6
 
 
 def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answers():
@@ -146,10 +146,10 @@ def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_tr
     port = ClockPort(CLIENT, replicas=3)
     clock = ClientClock(port, 3, None)
     for _ in range(2):
-        answer = TimeReply(port.now_ns, port.wall_ns, port.wall_ns, FRESH, age_ns=age_ms * MS)
+        reply = TimeReply(port.now_ns, port.wall_ns, port.wall_ns, FRESH, age_ns=age_ms * MS)
         port.advance(round_trip_ms * MS)
         for follower in (1, 2):
-            clock.take(follower, answer)
+            clock.take(follower, reply)
     assert (clock.is_known, clock.wait_ns) == (True, wait_ms * MS)
 
 

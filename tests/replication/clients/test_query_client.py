@@ -196,9 +196,9 @@ def test_when_the_members_change_queries_become_operations_and_later_ones_are_an
 
 def test_answers_to_a_former_client_of_the_address_are_not_taken() -> None:
     """That client ended while the replicas were paused, and the kernel gave its port to this one."""
-    (former,) = Reader().read(b"get a")
+    (previous,) = Reader().read(b"get a")
     reader = Reader(began_ns=MS)
     (query,) = reader.read(b"get b")
-    reader.answer(former, b"a", b"a", b"a")
+    reader.answer(previous, b"a", b"a", b"a")
     reader.answer(query, b"b", b"b", b"b")
     assert reader.results == [b"b"]

@@ -90,18 +90,18 @@ def test_all_calls_fail_if_the_interruption_names_none_of_them(interruption):
     assert skipped(interruption) == ([(b"a", SKIPPED), (b"b", SKIPPED), (b"c", SKIPPED)], [])
 
 
-LIFE, OTHER_CLUSTER = bytes(16), b"\xff" * 16
+CLUSTER_ID, OTHER_CLUSTER = bytes(16), b"\xff" * 16
 
 
 @pytest.mark.parametrize(
     ("told", "oldest_use", "goes_again"),
     [
-        ([(LIFE, 7)], 7, True),
-        ([(LIFE, 7)], 8, False),
-        ([(LIFE, 7)], 0, False),
-        ([(LIFE, 7), (LIFE, 3)], 7, True),
+        ([(CLUSTER_ID, 7)], 7, True),
+        ([(CLUSTER_ID, 7)], 8, False),
+        ([(CLUSTER_ID, 7)], 0, False),
+        ([(CLUSTER_ID, 7), (CLUSTER_ID, 3)], 7, True),
         ([(OTHER_CLUSTER, 9)], 7, False),
-        ([(OTHER_CLUSTER, 9), (LIFE, 7)], 7, True),
+        ([(OTHER_CLUSTER, 9), (CLUSTER_ID, 7)], 7, True),
     ],
 )
 def test_a_refused_request_goes_again_only_if_it_cannot_have_been_executed(told, oldest_use, goes_again):
@@ -117,7 +117,7 @@ def test_a_refused_request_goes_again_only_if_it_cannot_have_been_executed(told,
 
 def test_a_request_with_results_never_goes_again():
     caller = with_session("multipaxos")
-    caller.hear(0, TimeReply(0, 1, life=LIFE, committed=7))
+    caller.hear(0, TimeReply(0, 1, life=CLUSTER_ID, committed=7))
     request = caller.call()
     caller.hear(0, Reply(0, request.session, request.number, (b"done",), 7))
     assert caller.ended == [b"done"]

@@ -72,7 +72,7 @@ class Distant:
             if not self.lose(operation, len(copies)):
                 self._answers.append((self._tick + self.round_trip, request))
             copies.append(self._tick)
-        if due := [answer for answer in self._answers if answer[0] <= self._tick]:
+        if due := [reply for reply in self._answers if reply[0] <= self._tick]:
             self._answers.remove(due[0])
             self._answer(due[0][1])
             self._end_burst()

@@ -254,7 +254,7 @@ def test_a_session_is_opened_as_long_as_a_call_waits_for_it() -> None:
 def test_a_request_is_sent_again_before_its_call_ends_however_slow_the_answers_were() -> None:
     caller = Caller("adaptive", Timeouts(request_timeout_ms=500))
     for _ in range(10):
-        caller.client._pacing.patience.double()
+        caller.client._pacing.rto.double()
     caller.call()
     caller.port.take_sent()
     for _ in range(99):
@@ -304,7 +304,7 @@ DIFFER = ". The replicas' results differ: this operation, or one before it, depe
 
 
 @pytest.mark.parametrize(
-    ("results", "is_of_other_life", "kind", "text"),
+    ("results", "is_of_other_cluster", "kind", "text"),
     [
         ([], False, ClusterUnavailable, f"no replica answered; {UNKNOWN}"),
         ([], True, RequestTimeout, f"no quorum of replicas answered in time; {UNKNOWN}"),
@@ -313,13 +313,13 @@ DIFFER = ". The replicas' results differ: this operation, or one before it, depe
     ],
 )
 def test_what_is_said_of_a_call_that_ends_without_a_result(
-    results: list[bytes], is_of_other_life: bool, kind: type[Exception], text: str
+    results: list[bytes], is_of_other_cluster: bool, kind: type[Exception], text: str
 ) -> None:
     caller = with_session("adaptive")
     request = caller.call()
     for replica, result in enumerate(results):
         caller.hear(replica, AdaptiveReply(0, 1, b"", request.session, request.number, (result,), 0, False))
-    if is_of_other_life:
+    if is_of_other_cluster:
         caller.hear(1, WrongCluster(request.session, request.number))
     caller.wait(6_000)
     assert [(type(error), str(error)) for error in caller.ended] == [(kind, text)]
@@ -338,10 +338,10 @@ def test_a_large_result_is_asked_for_until_it_comes() -> None:
     caller = with_session("adaptive")
     result = bytes(5_000)
     caller.answer(caller.call(), (reference_to(result, changed=True),))
-    question = GetResult(reference_to(result, changed=True))
+    request = GetResult(reference_to(result, changed=True))
     for _ in range(2):
-        assert caller.wait(500) == [question]
-    caller.hear(0, ResultReply(question.reference, result))
+        assert caller.wait(500) == [request]
+    caller.hear(0, ResultReply(request.reference, result))
     assert caller.ended == [result]
     assert caller.wait(500) == []
 

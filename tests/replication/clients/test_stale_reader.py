@@ -27,10 +27,10 @@ class Program:
     def read(self, operation: bytes, timeout_ms: int) -> StaleQuery:
         """Ask, and return the question."""
         self.reader.read(operation, 0, timeout_ms * MS, self._taker(operation))
-        ((observer, question),) = self.port.take_sent()
-        assert isinstance(question, StaleQuery)
-        assert (observer, question.operation) == (0, operation)
-        return question
+        ((observer, request),) = self.port.take_sent()
+        assert isinstance(request, StaleQuery)
+        assert (observer, request.operation) == (0, operation)
+        return request
 
     def _taker(self, operation: bytes) -> Callable[[StaleReply | ClusterUnavailable], None]:
         return lambda answer: self.answers.append((operation, answer.age_ns // MS if isinstance(answer, StaleReply) else str(answer)))
@@ -39,7 +39,7 @@ class Program:
         """Let its timer fire. Returns what it has asked again."""
         self.port.advance(self.port.timers.pop("late reads") - self.port.now_ns)
         self.reader.on_timer("late reads")
-        return [question for _, question in self.port.take_sent()]
+        return [request for _, request in self.port.take_sent()]
 
 
 def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> None:
@@ -56,11 +56,11 @@ def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> Non
 
 def test_only_the_answer_of_the_observer_counts() -> None:
     program = Program()
-    question = program.read(b"", 1_000)
-    program.reader.on_message(1, StaleReply(question.number, 9, 0, b""))
+    request = program.read(b"", 1_000)
+    program.reader.on_message(1, StaleReply(request.number, 9, 0, b""))
     program.reader.on_message(0, Origin(9, b"", b""))
     assert program.answers == []
-    assert program.wait() == [question]
+    assert program.wait() == [request]
 
 
 def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
@@ -77,8 +77,8 @@ def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
 
 @pytest.mark.parametrize("clock", ["boot_ns", "wall_ns"], ids=["sleep", "pause"])
 def test_an_answer_ages_while_the_readers_machine_stands_still(monkeypatch, clock):
-    program, answers = Program(), []
-    program.reader.read(b"", 0, 10**9, answers.append)
+    program, replies = Program(), []
+    program.reader.read(b"", 0, 10**9, replies.append)
     monkeypatch.setattr(RecordingPort, clock, 3 * 10**9)
     program.reader.on_message(0, StaleReply(program.port.sent[0][1].number, 1, 5, b""))
-    assert answers[0].age_ns == 3 * 10**9 + 5
+    assert replies[0].age_ns == 3 * 10**9 + 5

@@ -43,9 +43,9 @@ class Subscription:
     def look(self) -> int:
         """Look at what it has asked since the last time. Returns how much that is."""
         asked = self.port.take_sent()
-        for self.source, question in asked:
-            assert isinstance(question, Subscribe)
-            self.number, self.after = question.number, question.after
+        for self.source, request in asked:
+            assert isinstance(request, Subscribe)
+            self.number, self.after = request.number, request.after
         return len(asked)
 
     def answer(self, last: int | None, *events: int, number: int | None = None) -> None:
@@ -81,10 +81,10 @@ def test_it_takes_each_event_once() -> None:
     subscription.takes = True
     subscription.node.go_on()
     subscription.look()
-    former = subscription.number
+    previous = subscription.number
     subscription.wait()
     subscription.answer(9, 9)
-    subscription.answer(9, 9, number=former)
+    subscription.answer(9, 9, number=previous)
     assert subscription.heard == [7, 9]
 
 
@@ -117,16 +117,16 @@ def test_it_asks_no_more_when_it_has_ended(has_others: bool) -> None:
     subscription.answer(None)
     if has_others:
         subscription.answer(7, 7)
-    questions = 1
+    requests = 1
     while not subscription.ends:
-        questions = subscription.wait()
-    assert questions == 0
+        requests = subscription.wait()
+    assert requests == 0
     assert subscription.ends == [ClusterUnavailable if has_others else EventsMissed]
 
 
 def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
-    former, subscription = Subscription(1), Subscription(1, began_ns=1_000_000)
-    subscription.answer(9, 9, number=former.number)
+    previous, subscription = Subscription(1), Subscription(1, began_ns=1_000_000)
+    subscription.answer(9, 9, number=previous.number)
     subscription.answer(7, 7)
     assert subscription.heard == [7]
 
@@ -138,12 +138,12 @@ def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
     subscription.answer(5)
     for _ in range(10):
         node.on_timer("ask")
-        for replica, question in port.take_sent():
-            assert isinstance(question, Subscribe)
+        for replica, request in port.take_sent():
+            assert isinstance(request, Subscribe)
             if replica == cut_off:
-                node.on_message(replica, Published(question.number, b"life", cut_off, question.after, ()))
-            elif replica != (cut_off + 1) % 5 and question.after == 5:
-                node.on_message(replica, Published(question.number, b"life", replica, 7, ((7, TEA),)))
+                node.on_message(replica, Published(request.number, b"life", cut_off, request.after, ()))
+            elif replica != (cut_off + 1) % 5 and request.after == 5:
+                node.on_message(replica, Published(request.number, b"life", replica, 7, ((7, TEA),)))
     assert subscription.heard == [7]
 
 
@@ -189,9 +189,9 @@ def test_it_leaves_a_cut_off_replica_when_the_others_have_dropped_what_follows(l
     node.on_message(subscription.source, Published(subscription.number, b"life", 0, 5, ()))
     for _ in range(20):
         while asked := port.take_sent():
-            for replica, question in asked:
-                told = last if replica == 0 else None if question.after < 8 else 9
-                node.on_message(replica, Published(question.number, b"life", 0, told, ()))
+            for replica, request in asked:
+                reported = last if replica == 0 else None if request.after < 8 else 9
+                node.on_message(replica, Published(request.number, b"life", 0, reported, ()))
         if "ask" in port.timers:
             port.advance(port.timers.pop("ask") - port.now_ns)
             node.on_timer("ask")

@@ -263,8 +263,8 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.stamps.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True)
-    assert port.take_sent() == [(CLIENT, told)]
+    reported = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True)
+    assert port.take_sent() == [(CLIENT, reported)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 
 
@@ -439,9 +439,9 @@ def test_a_sequencer_tells_the_time_if_it_has_a_clock() -> None:
         assert port.take_sent() == [(CLIENT, TimeReply(5, wall_ns))]
 
 
-@pytest.mark.parametrize("told_n", [0, 1, 3])
+@pytest.mark.parametrize("reported_n", [0, 1, 3])
 @pytest.mark.parametrize("reads", [False, True])
-def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_quorum(told_n, reads):
+def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_quorum(reported_n, reads):
     """A protocol without the shared core reports no number."""
     config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
     port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
@@ -454,18 +454,18 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
             server.on_message(CLIENT, message)
         server_port.end_burst(server)
         for _, message in server_port.take_sent():
-            client.on_message(0, msgspec.structs.replace(message, replicas=told_n) if isinstance(message, TimeReply) else message)
-    assert outcomes == ([] if told_n == 3 else [b"\xc0"])
+            client.on_message(0, msgspec.structs.replace(message, replicas=reported_n) if isinstance(message, TimeReply) else message)
+    assert outcomes == ([] if reported_n == 3 else [b"\xc0"])
     assert not reads or server.state.log.last == 0
-    if told_n == 3 and not reads:
+    if reported_n == 3 and not reads:
         port.advance(2_000 * MS)
         client.on_timer("tick")
         assert "was not sent. The cluster has 3 members, and this client calls 1" in str(outcomes[0])
 
 
-@pytest.mark.parametrize("told_n", [1, 3])
+@pytest.mark.parametrize("reported_n", [1, 3])
 @pytest.mark.parametrize("reads", [False, True])
-def test_the_number_of_members_holds_for_one_life(told_n, reads):
+def test_the_number_of_members_holds_for_one_life(reported_n, reads):
     """A restored cluster has reached the epoch that the client knows from the former life."""
     config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
     port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
@@ -479,11 +479,11 @@ def test_the_number_of_members_holds_for_one_life(told_n, reads):
             server.on_message(CLIENT, message)
         server_port.end_burst(server)
         for _, message in server_port.take_sent():
-            client.on_message(0, msgspec.structs.replace(message, replicas=told_n) if isinstance(message, TimeReply) else message)
+            client.on_message(0, msgspec.structs.replace(message, replicas=reported_n) if isinstance(message, TimeReply) else message)
         port.advance(50 * MS)
         server_port.advance(50 * MS)
         client.on_timer("late queries")
-    assert outcomes == ([] if told_n == 3 else [b"\xc0"])
+    assert outcomes == ([] if reported_n == 3 else [b"\xc0"])
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
@@ -507,8 +507,8 @@ def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():
     hear(clock, port, 0, 0)
     port.take_sent()
     clock.on_get_time(CLIENT, GetTime(0))
-    [(_, told)] = port.take_sent()
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(told), type=TimeReply).cluster_ns == T + port.now_ns
+    [(_, reported)] = port.take_sent()
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(reported), type=TimeReply).cluster_ns == T + port.now_ns
 
 
 def test_a_client_that_reads_the_time_late_stamps_no_call_long_before_it_began():
@@ -519,10 +519,10 @@ def test_a_client_that_reads_the_time_late_stamps_no_call_long_before_it_began()
     port.end_burst(client)
     replied(client, port, msgspec.msgpack.encode(1 << 62))
     for _ in range(2):
-        answer = TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns, TimeQuality.FRESH)
+        reply = TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns, TimeQuality.FRESH)
         port.advance(800 * MS)
         for replica in range(3):
-            hear_client(client, port, replica, answer)
+            hear_client(client, port, replica, reply)
     replied(client, port, b"done")
     assert client.is_idle, "that call has waited long enough"
     port.take_sent()

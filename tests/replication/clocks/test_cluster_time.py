@@ -160,21 +160,21 @@ def test_the_time_comes_from_the_clocks_only_if_no_replica_has_even_a_stale_one(
 
 
 def test_the_time_outlasts_a_change_of_members():
-    port, former = clock_of()
-    former.on_time_reply(1, reply(port, FRESH, HOUR))
+    port, previous = clock_of()
+    previous.on_time_reply(1, reply(port, FRESH, HOUR))
     _, clock = clock_of()
-    clock.take_over(former)
+    clock.take_over(previous)
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T + HOUR, FRESH)
 
 
 def test_a_leader_that_has_got_the_time_asks_all_others_once_so_that_they_ask_in_return():
     port, clock = clock_of()
     asked(port)
-    questions = []
+    requests = []
     for source, quality in ((1, STALE), (2, FRESH), (1, FRESH)):
         clock.on_time_reply(source, reply(port, quality))
-        questions.append(asked(port))
-    assert questions == [[], [1, 2], []]
+        requests.append(asked(port))
+    assert requests == [[], [1, 2], []]
 
 
 def test_a_replica_that_has_not_entered_its_view_does_not_ask_its_leader_in_return():
@@ -202,14 +202,14 @@ def test_a_replica_that_has_never_answered_is_asked_in_return_once_in_an_interva
 def test_a_follower_asks_in_return_only_the_leader_and_only_while_it_lacks_the_time():
     port, clock = clock_of(1)
     hear(clock, port, 0, 0)
-    questions = []
+    requests = []
     for quality in (STALE, KEPT):
         clock.on_time_reply(0, reply(port, quality))
         asked(port)
         for source in (0, 2):
             clock.on_get_time(source, GetTime(0))
-        questions.append(asked(port))
-    assert questions == [[0], []]
+        requests.append(asked(port))
+    assert requests == [[0], []]
 
 
 @pytest.mark.parametrize(("index", "age_ns", "asks"), [(1, 0, False), (1, FRESH_NS + 1, True), (0, 0, True)])
@@ -236,11 +236,11 @@ def test_a_replica_without_the_time_asks_often_again_when_it_is_needed(need):
 def test_a_client_gets_one_more_answer_as_soon_as_the_replica_has_the_time():
     port, clock = clock_of(1)
     clock.on_get_time(CLIENT, GetTime(0))
-    answers = [told(port)]
+    replies = [told(port)]
     for quality in (STALE, KEPT, KEPT):
         clock.on_time_reply(0, reply(port, quality))
-        answers.append(told(port))
-    assert answers == [[STALE], [], [FRESH], []]
+        replies.append(told(port))
+    assert replies == [[STALE], [], [FRESH], []]
 
 
 def test_clients_make_a_replica_without_the_time_ask_for_it_once_in_an_interval():
@@ -261,11 +261,11 @@ def test_a_replica_without_a_wall_clock_tells_no_time():
 
 def test_a_change_of_members_that_stalls_does_not_set_the_time_back():
     """Nobody steers meanwhile. If the time fell behind the clocks, it would jump to them at the next restart."""
-    _, former = clock_of(n=1)
+    _, previous = clock_of(n=1)
     port, clock = clock_of(n=1)
     clock.group.epoch = 1
     clock = ClusterClock(clock.shared)
-    clock.take_over(former)
+    clock.take_over(previous)
     port.advance(60_000 * MS)
     clock.on_timer()
     assert clock.keeper.offset_ns == T
@@ -409,12 +409,12 @@ def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_wa
 def test_a_leader_goes_on_with_a_stale_time_in_its_view_only_if_all_have_its_origin(second, goes_on):
     """Its machine may have been paused. A follower of another origin would not correct it, and goes by the time since the view began."""
     port, clock = clock_of()
-    former = (0, 0, 0, 7)
-    clock.on_time_reply(1, replace(reply(port, FRESH, HOUR), era=former))
+    previous = (0, 0, 0, 7)
+    clock.on_time_reply(1, replace(reply(port, FRESH, HOUR), era=previous))
     port.advance(2 * FRESH_NS)
     stale = replace(reply(port, STALE, HOUR), era=clock.keeper.era)
     clock.on_time_reply(1, stale)
-    clock.on_time_reply(2, {"ours": stale, "former": replace(stale, era=former), "none": replace(stale, cluster_ns=0, era=())}[second])
+    clock.on_time_reply(2, {"ours": stale, "former": replace(stale, era=previous), "none": replace(stale, cluster_ns=0, era=())}[second])
     assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns) is KEPT, clock.shared.wish is None) == (T + HOUR, goes_on, goes_on)
 
 
@@ -526,10 +526,10 @@ def test_a_leader_counts_itself_for_a_change_of_members_only_with_a_fresh_time_o
 @pytest.mark.parametrize(("origin", "ahead_ms", "agrees"), [("ours", 100, True), ("former", 0, False), ("none", 0, False)])
 def test_a_member_counts_for_a_change_of_members_only_with_our_origin(origin, ahead_ms, agrees):
     port, clock = clock_of()
-    former = replace(reply(port, FRESH), era=(0, 0, 0, 7))
-    clock.on_time_reply(1, former)
+    previous = replace(reply(port, FRESH), era=(0, 0, 0, 7))
+    clock.on_time_reply(1, previous)
     assert not clock.keeper.agrees(2, port.now_ns)
-    answer = replace(reply(port, FRESH, ahead_ms * MS), era=clock.keeper.era if origin == "ours" else former.era)
+    answer = replace(reply(port, FRESH, ahead_ms * MS), era=clock.keeper.era if origin == "ours" else previous.era)
     clock.on_time_reply(2, replace(answer, cluster_ns=0, era=()) if origin == "none" else answer)
     assert clock.keeper.agrees(2, port.now_ns) == agrees
 
@@ -570,13 +570,13 @@ def test_a_leader_goes_on_alone_with_its_own_time_only_if_no_other_has_led(merge
 @pytest.mark.parametrize(("idle_ms", "ahead_ns"), [(1_000, HOUR), (60_000, 0)])
 def test_a_lone_time_counts_above_the_clocks_in_a_new_epoch_only_if_it_was_shared_lately(idle_ms, ahead_ns):
     """A member that stays may have missed a new origin."""
-    port, former = clock_of(1)
-    former.on_time_reply(0, reply(port, KEPT, HOUR))
+    port, previous = clock_of(1)
+    previous.on_time_reply(0, reply(port, KEPT, HOUR))
     port.advance(idle_ms * MS)
-    former.group.epoch = 1
-    former.group.view = former.group.last_normal_view = 1
-    clock = ClusterClock(former.shared)
-    clock.take_over(former)
+    previous.group.epoch = 1
+    previous.group.view = previous.group.last_normal_view = 1
+    clock = ClusterClock(previous.shared)
+    clock.take_over(previous)
     clock.begin()
     for source in (0, 2):
         clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE, view=clock.group.view))

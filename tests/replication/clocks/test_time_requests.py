@@ -35,22 +35,22 @@ def test_a_replica_that_is_asked_after_a_pause_tells_no_time_and_asks_often():
 
 
 def test_a_pause_between_two_epochs_is_noticed():
-    port, former = settled_follower()
+    port, previous = settled_follower()
     port.error_ns = HOUR
-    clock = ClusterClock(former.shared)
-    clock.take_over(former)
+    clock = ClusterClock(previous.shared)
+    clock.take_over(previous)
     clock.begin()
     assert clock.keeper.quality(port.now_ns) is STALE
 
 
 def test_a_time_from_a_slow_answer_keeps_its_slack_in_the_next_epoch():
-    port, former = clock_of(1)
+    port, previous = clock_of(1)
     for _ in range(2):
         slow = reply(port, KEPT)
         port.advance(400 * MS)
-        former.on_time_reply(0, slow)
-    clock = ClusterClock(former.shared)
-    clock.take_over(former)
+        previous.on_time_reply(0, slow)
+    clock = ClusterClock(previous.shared)
+    clock.take_over(previous)
     assert clock.keeper.slack_ns == 150 * MS
 
 

@@ -39,10 +39,10 @@ def test_a_merge_is_judged_by_the_committed_entries():
 
 
 def test_a_refused_request_is_kept_until_the_time_of_the_view_is_known():
-    port, former = clock_of(1)
+    port, previous = clock_of(1)
     accepted, request = [], Request(CLIENT, 1, 2, T, 0, ())
-    former.shared.pending.accept = accepted.append
-    clock = ClusterClock(former.shared)
+    previous.shared.pending.accept = accepted.append
+    clock = ClusterClock(previous.shared)
     clock.stamps.hold(request)
     clock.on_time_reply(2, reply(port, FRESH))
     assert not accepted

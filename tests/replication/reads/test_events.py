@@ -27,7 +27,7 @@ from stretto.testing.stage import Stage
 
 CLIENT = 99
 FIRST_CLIENT = 1 << 21
-LIFE = b"life"
+CLUSTER_ID = b"life"
 CODEC = ServiceCodec(Shop)
 TEA: MadeEvents = ((0, "orders", b"\xc0"),)
 
@@ -113,29 +113,29 @@ def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
         heard.extend(place for place, _ in events)
         return True
 
-    subscriber = Subscriber(port, config, (), 5, LIFE, lambda: None, take, ends.append)
+    subscriber = Subscriber(port, config, (), 5, CLUSTER_ID, lambda: None, take, ends.append)
 
     def asked() -> tuple[int, Subscribe]:
-        [(replica, question)] = port.take_sent()
-        assert isinstance(question, Subscribe)
-        return replica, question
+        [(replica, request)] = port.take_sent()
+        assert isinstance(request, Subscribe)
+        return replica, request
 
     first, _ = asked()
     subscriber.on_timer("ask")
-    second, question = asked()
+    second, request = asked()
     assert second == (first + 1) % 3
-    subscriber.on_message(first, Published(question.number, LIFE, 0, 9, ()))  # not the one that was asked last
-    subscriber.on_message(second, Published(question.number, LIFE, 0, 7, ((7, TEA),)))
+    subscriber.on_message(first, Published(request.number, CLUSTER_ID, 0, 9, ()))  # not the one that was asked last
+    subscriber.on_message(second, Published(request.number, CLUSTER_ID, 0, 7, ((7, TEA),)))
     assert heard == [7]
-    third, question = asked()
-    assert question.after == 7
+    third, request = asked()
+    assert request.after == 7
     replicas = {third}
     for _ in range(2):
-        subscriber.on_message(third, Published(question.number, LIFE, 0, None, ()))
-        third, question = asked()
+        subscriber.on_message(third, Published(request.number, CLUSTER_ID, 0, None, ()))
+        third, request = asked()
         replicas.add(third)
     assert replicas == {0, 1, 2}
-    subscriber.on_message(third, Published(question.number, LIFE, 0, None, ()))
+    subscriber.on_message(third, Published(request.number, CLUSTER_ID, 0, None, ()))
     assert "the events after position 7 are not kept any more" in str(ends)
     assert port.take_sent() == []
 
@@ -155,9 +155,9 @@ def test_a_subscription_ends_if_the_cluster_is_started_anew(known: bytes) -> Non
     if not known:
         subscriber.on_message(0, Published(1, b"former", 0, 900, ()))
         subscriber.on_timer("ask")
-    [*_, (_, question)] = port.take_sent()
-    assert isinstance(question, Subscribe)
-    subscriber.on_message(0, Published(question.number, LIFE, 0, 3, ((3, TEA),)))
+    [*_, (_, request)] = port.take_sent()
+    assert isinstance(request, Subscribe)
+    subscriber.on_message(0, Published(request.number, CLUSTER_ID, 0, 3, ((3, TEA),)))
     assert [type(end) for end in ends] == [ClusterReset]
     assert heard == []
 
@@ -188,9 +188,9 @@ class Teller(Log):
         return self.heard_by_subscriber()
 
     def heard_by_subscriber(self) -> Published:
-        [(_, answer)] = self.port.take_sent()
-        assert isinstance(answer, Published)
-        return answer
+        [(_, reply)] = self.port.take_sent()
+        assert isinstance(reply, Published)
+        return reply
 
 
 def test_who_waits_for_a_rare_event_misses_nothing_by_all_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -201,8 +201,8 @@ def test_who_waits_for_a_rare_event_misses_nothing_by_all_the_others(monkeypatch
         for _ in range(8):
             log.order("tea")
             log.commit(log.state.log.last)
-        answer = log.ask(after, "never")
-        assert (answer.last, answer.events) == (log.state.committed, ())
+        reply = log.ask(after, "never")
+        assert (reply.last, reply.events) == (log.state.committed, ())
         after = log.state.committed
         assert log.events.subscribers[CLIENT, 0].after == after, "what has been searched is searched again"
     assert log.events.start > 1
@@ -216,10 +216,10 @@ def test_more_events_at_once_than_are_kept_are_told_or_said_to_be_missed(monkeyp
     for _ in range(100):
         log.order("tea")
     log.commit(101)
-    answer = log.heard_by_subscriber()
-    assert answer.last is not None
-    assert [position for position, _ in answer.events] == list(range(2, answer.last + 1))
-    assert log.ask(answer.last).last is None
+    reply = log.heard_by_subscriber()
+    assert reply.last is not None
+    assert [position for position, _ in reply.events] == list(range(2, reply.last + 1))
+    assert log.ask(reply.last).last is None
 
 
 def test_as_many_events_are_kept_as_have_room(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,9 +242,9 @@ def test_who_asks_in_the_next_epoch_misses_nothing_of_the_last() -> None:
     log = Teller()
     log.order("tea")
     log.commit(2)
-    former = log.events
+    previous = log.events
     log.events = Events(log.shared, lambda: None, lambda: 0)
-    log.events.take_over(former)
+    log.events.take_over(previous)
     log.order("milk")
     log.commit(3)
     assert [position for position, _ in log.ask(1).events] == [2, 3]
@@ -354,17 +354,17 @@ def subscriber_of(n: int, after: int | None) -> tuple[Subscriber, RecordingPort,
     """A subscriber that wants no more than one answer at a time, its port, and how it has ended."""
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=1_000))
     port, ends = RecordingPort(CLIENT), list[StrettoError]()
-    return Subscriber(port, config, (), after, LIFE, lambda: None, lambda events: False, ends.append), port, ends
+    return Subscriber(port, config, (), after, CLUSTER_ID, lambda: None, lambda events: False, ends.append), port, ends
 
 
 def asked_of(port: RecordingPort) -> list[tuple[int, int | None]]:
     """The replicas that were asked since, and after which position."""
-    return [(replica, question.after) for replica, question in port.take_sent() if isinstance(question, Subscribe)]
+    return [(replica, request.after) for replica, request in port.take_sent() if isinstance(request, Subscribe)]
 
 
 def test_a_subscriber_asks_for_more_when_it_is_told_to() -> None:
     subscriber, port, ends = subscriber_of(1, 5)
-    subscriber.on_message(0, Published(1, LIFE, 0, 7, ((7, TEA),)))
+    subscriber.on_message(0, Published(1, CLUSTER_ID, 0, 7, ((7, TEA),)))
     assert asked_of(port) == [(0, 5)]
     port.advance(60_000_000_000)
     subscriber.on_timer("ask")
@@ -381,9 +381,9 @@ def test_a_subscriber_asks_the_leader_who_knows_first_what_is_committed() -> Non
     subscriber, port, _ = subscriber_of(3, None)
     ((source, _),) = asked_of(port)
     leader = (source + 1) % 3
-    subscriber.on_message(source, Published(1, LIFE, 3, 9, ()))
+    subscriber.on_message(source, Published(1, CLUSTER_ID, 3, 9, ()))
     assert asked_of(port) == [(source, 9)], "there is no replica 3"
-    subscriber.on_message(source, Published(2, LIFE, leader, 9, ()))
+    subscriber.on_message(source, Published(2, CLUSTER_ID, leader, 9, ()))
     assert asked_of(port) == [(leader, 9)]
 
 
@@ -393,10 +393,10 @@ def test_events_are_missed_if_no_replica_that_answers_has_them(dead: int) -> Non
     subscriber, port, ends = subscriber_of(3, 5)
     for _ in range(20):
         while asked := port.take_sent():
-            ((replica, question),) = asked
-            assert isinstance(question, Subscribe)
+            ((replica, request),) = asked
+            assert isinstance(request, Subscribe)
             if replica != dead:
-                subscriber.on_message(replica, Published(question.number, LIFE, 0, None, ()))
+                subscriber.on_message(replica, Published(request.number, CLUSTER_ID, 0, None, ()))
         port.advance(200_000_000)
         subscriber.on_timer("ask")
     assert [type(end) for end in ends] == [EventsMissed]
@@ -406,17 +406,17 @@ def test_a_subscriber_goes_on_with_other_members() -> None:
     subscriber, port, ends = subscriber_of(3, 5)
     for number in (1, 2):  # two have forgotten what comes after 5
         ((source, _),) = asked_of(port)
-        subscriber.on_message(source, Published(number, LIFE, 0, None, ()))
-    told = []
+        subscriber.on_message(source, Published(number, CLUSTER_ID, 0, None, ()))
+    reported = []
     for source in (3, 0):
         subscriber.on_message(source, NewEpoch(members(5)))
-        told.append(port.successor)
-    assert told == [None, members(5)]
+        reported.append(port.successor)
+    assert reported == [None, members(5)]
     port.take_sent()
     subscriber.follow(members(5))
     for number in range(4, 8):
         ((source, _),) = asked_of(port)
-        subscriber.on_message(source, Published(number, LIFE, 0, None, ()))
+        subscriber.on_message(source, Published(number, CLUSTER_ID, 0, None, ()))
     assert ends == []
     subscriber.follow(members(1))
     assert asked_of(port)[-1] == (0, 5)
@@ -424,7 +424,7 @@ def test_a_subscriber_goes_on_with_other_members() -> None:
 
 def members(count: int) -> Membership:
     """The next members, so many of them."""
-    return Membership(1, bytes(8), LIFE, tuple(("127.0.0.1", 1 + index) for index in range(count)), (1,) * count, 0, 0, bytes(16))
+    return Membership(1, bytes(8), CLUSTER_ID, tuple(("127.0.0.1", 1 + index) for index in range(count)), (1,) * count, 0, 0, bytes(16))
 
 
 def test_a_subscriber_hears_of_its_topics_only() -> None:
@@ -454,7 +454,7 @@ def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
     """Also if nothing is published for long."""
     subscriber, port, ends = subscriber_of(1, 5)
     for number in range(1, 30):
-        subscriber.on_message(0, Published(number, LIFE, 0, 5, ()))
+        subscriber.on_message(0, Published(number, CLUSTER_ID, 0, 5, ()))
         port.advance(100_000_000)
         subscriber.on_timer("ask")
     assert ends == []
@@ -466,7 +466,7 @@ def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> 
     subscriber = Subscriber(port, ClusterConfig((Member("127.0.0.1", 1),)), (), None, b"", lambda: None, lambda events: True, pytest.fail)
     ((_, first),) = port.take_sent()
     for committed in (5, 7):
-        subscriber.on_message(0, Published(first.number, LIFE, 0, committed, ()))
+        subscriber.on_message(0, Published(first.number, CLUSTER_ID, 0, committed, ()))
     subscriber.on_timer("ask")
     assert port.take_sent()[-1][1].after == 5
 

@@ -29,26 +29,26 @@ class SeenEpochs:
 
     def call(self, count: int) -> list[Message]:
         """Make so many calls, one after the other. Returns what the observer has been told meanwhile."""
-        told: list[Message] = []
+        reported: list[Message] = []
 
         def look(flight: InFlight) -> bool:
             if flight.destination == OBSERVER:
-                told.append(flight.message)
+                reported.append(flight.message)
             return True
 
         for _ in range(count):
             self.stage.call(self.client, b"")
             self.stage.run(50 * MS, look)
-        return told
+        return reported
 
     def follow(self, position: int, summary: bytes | None = None, source: int = OBSERVER) -> list[Message]:
         """An observer whose log ends here asks. Returns what it is told at once."""
         log = self.replica.state.log
         summary = log.hash_at(position) if summary is None else summary
         self.replica.on_message(source, Follow(self.replica.group.life, position, summary))
-        told = [flight.message for flight in self.stage.waiting(to=source)]
+        reported = [flight.message for flight in self.stage.waiting(to=source)]
         self.stage.lose(to=source)
-        return told
+        return reported
 
 
 def test_an_observer_is_told_once_for_each_question() -> None:
@@ -56,13 +56,13 @@ def test_an_observer_is_told_once_for_each_question() -> None:
     followed = SeenEpochs()
     committed = followed.replica.state.committed
     assert followed.follow(committed) == []
-    told: list[Message] = []
+    reported: list[Message] = []
     for _ in range(5):
         assert followed.follow(followed.replica.state.committed, source=OBSERVER + 1) == []
-        told += followed.call(1)
-    (answer,) = told
-    assert isinstance(answer, Entries)
-    assert (answer.first, len(answer.entries)) == (committed + 1, 1)
+        reported += followed.call(1)
+    (reply,) = reported
+    assert isinstance(reply, Entries)
+    assert (reply.first, len(reply.entries)) == (committed + 1, 1)
 
 
 def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() -> None:

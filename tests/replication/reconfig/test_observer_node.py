@@ -77,9 +77,9 @@ def test_an_answer_to_a_former_process_at_its_address_is_not_for_a_reader() -> N
     for seed in range(2):
         port = RecordingPort(OWN, seed=seed)
         StaleReader(port, CONFIG.observed_at(PLACES[5])).read(b"", 0, 1, lambda answer: None)
-        ((_, question),) = port.sent
-        assert isinstance(question, StaleQuery)
-        numbers.add(question.number)
+        ((_, request),) = port.sent
+        assert isinstance(request, StaleQuery)
+        numbers.add(request.number)
     assert len(numbers) == 2
 
 
@@ -196,12 +196,12 @@ def test_an_observer_learns_of_other_members_from_the_log_once():
 def test_an_observer_learns_of_other_members_from_a_checkpoint(later):
     source = following(RecordingPort(OWN))
     source.on_message(0, Entries(1, [configuration(source.state, membership=later), *map(opening, range(1, 5))], bytes(16)))
-    port, told = RecordingPort(OWN), []
-    port.succeed = told.append
+    port, reported = RecordingPort(OWN), []
+    port.succeed = reported.append
     node = following(port)
-    for piece in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece), bytes(16)))
-    assert (node.state.committed > 1, told) == (True, [later] if later else [])
+    for chunk in source.state.pieces():
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk), bytes(16)))
+    assert (node.state.committed > 1, reported) == (True, [later] if later else [])
 
 
 @pytest.mark.parametrize("durable", [False, True])
@@ -258,8 +258,8 @@ def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
     source.on_message(0, Entries(1, [*map(opening, range(1, 5))], bytes(16)))
     node = following(RecordingPort(OWN))
     node.reads.on_message(OWN + 3, Subscribe(1, 0, ("orders",)))
-    for piece in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece), bytes(16)))
+    for chunk in source.state.pieces():
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk), bytes(16)))
     assert [message.last for _, message in node.reads._port.sent] == [0, None]
 
 

@@ -96,14 +96,14 @@ class Reader:
             self.place, self.copy = b"", new_state()
         if checkpoint is None:
             return
-        piece = self.state.checkpoints.read(self, checkpoint, self.place, 60)
-        if piece is None:
+        chunk = self.state.checkpoints.read(self, checkpoint, self.place, 60)
+        if chunk is None:
             return
-        assert self.pieces.setdefault((piece.position, self.place), piece.data) == piece.data
-        self.copy.replay(piece)
-        self.place = piece.following or b""
-        if piece.following is None:
-            assert self.copy.snapshot() == at[piece.position]
+        assert self.pieces.setdefault((chunk.position, self.place), chunk.data) == chunk.data
+        self.copy.replay(chunk)
+        self.place = chunk.following or b""
+        if chunk.following is None:
+            assert self.copy.snapshot() == at[chunk.position]
             self.finished += 1
             self.state.checkpoints.release(self)
             self.checkpoint = None
@@ -167,20 +167,20 @@ def test_a_checkpoint_can_be_read_in_pieces_of_any_size() -> None:
         for _ in range(2_000):
             for who, copy in enumerate(copies):
                 if copy.log.last == 0:
-                    piece = state.checkpoints.read(who, checkpoint, places[who], room + who)
-                    assert piece is not None
-                    assert len(piece.data) <= 2 * (room + who)
-                    places[who] = piece.following or b""
-                    copy.replay(piece)
+                    chunk = state.checkpoints.read(who, checkpoint, places[who], room + who)
+                    assert chunk is not None
+                    assert len(chunk.data) <= 2 * (room + who)
+                    places[who] = chunk.following or b""
+                    copy.replay(chunk)
             if all(copy.log.last for copy in copies):
                 break
         assert [copy.snapshot() for copy in copies] == [whole, whole]
         for who in range(2):
             state.checkpoints.release(who)
     assert state.checkpoint is not None
-    piece = state.checkpoints.read("who has room for all", state.checkpoint, b"", 10_000)
-    assert piece is not None
-    assert piece.following is None
+    chunk = state.checkpoints.read("who has room for all", state.checkpoint, b"", 10_000)
+    assert chunk is not None
+    assert chunk.following is None
 
 
 def test_a_checkpoint_can_be_read_to_its_end_however_fast_the_log_grows(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -204,16 +204,16 @@ def test_a_checkpoint_is_freed_when_its_last_reader_stops():
     state = new_state()
     grow(state, 16)
     state.commit_up_to(state.log.last)
-    former = state.checkpoint
+    previous = state.checkpoint
     for who in ("one", "two"):
-        assert state.checkpoints.read(who, former, b"", 60) is not None
+        assert state.checkpoints.read(who, previous, b"", 60) is not None
     grow(state, 16)
     state.commit_up_to(state.log.last)
-    assert state.checkpoint is not former, "a newer one would not be read in its place"
+    assert state.checkpoint is not previous, "a newer one would not be read in its place"
     state.checkpoints.release("one")
     assert state.checkpoints._freed == []
     state.checkpoints.release("two")
-    assert state.checkpoints._freed == [former]
+    assert state.checkpoints._freed == [previous]
 
 
 def test_a_checkpoint_that_one_has_left_can_be_read_by_another() -> None:
@@ -261,8 +261,8 @@ def test_a_checkpoint_is_the_state_at_its_position(seed: int, monkeypatch: pytes
     random = Random(seed)
     state = new_state()
     at: dict[int, Any] = {}
-    pieces: dict[Any, bytes] = {}
-    readers = [Reader(state, pieces) for _ in range(3)]
+    chunks: dict[Any, bytes] = {}
+    readers = [Reader(state, chunks) for _ in range(3)]
     pace = random.choice([0.1, 0.3, 0.9])
     for number in range(1, 600):
         sessions = sorted(state.sessions.records)

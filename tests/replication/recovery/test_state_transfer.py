@@ -16,7 +16,7 @@ from stretto.protocols.speculative import SPECULATIVE
 from stretto.protocols.speculative.replica import SpeculativeReplica
 from stretto.replication.group import Status
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, EntriesCompacted, Fetch, FetchCheckpoint, Request
-from stretto.replication.recovery.state_transfer import Giving, Transfer
+from stretto.replication.recovery.state_transfer import Transfer, Upload
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 
@@ -36,7 +36,7 @@ def test_entries_must_follow_those_that_are_here_and_end_at_the_target() -> None
     assert not transfer.add(entries(10, 6))
     assert transfer.add(entries(10, 2))
     assert not transfer.add(entries(10, 2))
-    assert transfer.question == Fetch(12, 14)
+    assert transfer.request == Fetch(12, 14)
     assert transfer.add(entries(12, 2))
     assert not transfer.complete
     assert transfer.add(entries(14, 1))
@@ -61,7 +61,7 @@ def test_chunks_of_a_checkpoint_must_follow_each_other_and_end_with_it() -> None
     assert not transfer.add_checkpoint_chunk(chunk(12, b"6"), 0)
     assert not transfer.add_checkpoint_chunk(msgspec.structs.replace(chunk(12, b"5"), data=b"56789"), 0), "its checksum is wrong"
     assert not transfer.add(entries(10, 2))
-    assert transfer.question == FetchCheckpoint(12, b"h" * 16, b"5", 65_536)
+    assert transfer.request == FetchCheckpoint(12, b"h" * 16, b"5", 65_536)
     assert transfer.download is not None
     assert transfer.download.origin == 0
     assert transfer.add_checkpoint_chunk(chunk(12, b"5", None, b"56789"), 1)
@@ -73,7 +73,7 @@ def test_after_a_checkpoint_the_entries_behind_it_are_fetched() -> None:
     transfer = Transfer(10, 20, b"", 0)
     assert transfer.add(entries(10, 2))
     transfer.go_on_after(15)
-    assert transfer.question == Fetch(16, 20)
+    assert transfer.request == Fetch(16, 20)
     assert transfer.add(entries(16, 5))
     assert transfer.complete
 
@@ -204,12 +204,12 @@ def test_who_hears_again_what_it_fetches_goes_on() -> None:
     """A view says several times how it has begun. An earlier target does begin anew: who knew of the later one may be gone."""
     _, r2 = repairing()
     r2.on_message(0, entries(1, 2, r2.group.life))
-    questions = []
+    requests = []
     for target in (5, 4):
         r2.transfer.fetch(target, b"?" * 16, 0)
         assert r2.transfer.current is not None
-        questions.append(r2.transfer.current.question)
-    assert questions == [Fetch(3, 5), Fetch(1, 4)]
+        requests.append(r2.transfer.current.request)
+    assert requests == [Fetch(3, 5), Fetch(1, 4)]
 
 
 def test_a_repair_does_not_end_with_entries_that_are_not_the_committed_ones() -> None:
@@ -223,12 +223,12 @@ def test_a_repair_does_not_end_with_entries_that_are_not_the_committed_ones() ->
 
 def test_a_giver_goes_on_as_long_as_the_questions_are_for_one_checkpoint() -> None:
     """Places in two checkpoints are often equal. What is asked for says how large the next chunk may be."""
-    giving = Giving(FetchCheckpoint(0, b"", b"", 40))
-    giving.begin(12, b"h" * 16)
-    giving.sent(chunk(12), 0)
-    assert not giving.follow(FetchCheckpoint(13, b"h" * 16, b"5", 80))
-    assert giving.follow(FetchCheckpoint(12, b"h" * 16, b"5", 80))
-    assert (giving.question.room, giving.place) == (80, b"5")
+    upload = Upload(FetchCheckpoint(0, b"", b"", 40))
+    upload.begin(12, b"h" * 16)
+    upload.sent(chunk(12), 0)
+    assert not upload.follow(FetchCheckpoint(13, b"h" * 16, b"5", 80))
+    assert upload.follow(FetchCheckpoint(12, b"h" * 16, b"5", 80))
+    assert (upload.request.room, upload.place) == (80, b"5")
 
 
 def test_only_committed_entries_are_given() -> None:

@@ -278,8 +278,8 @@ def test_a_checkpoint_has_the_time() -> None:
     state.commit_up_to(state.log.last)
     assert state.checkpoint is not None
     other = ReplicatedState(Clock(), 10, 3)
-    for piece in state.pieces():
-        other.replay(piece)
+    for chunk in state.pieces():
+        other.replay(chunk)
     assert other.append(Request(CLIENT, session, 9, 5, 0, (b"x",))) == (b"1002",)
 
 
@@ -348,8 +348,8 @@ def test_an_upgrade_that_has_failed_is_remembered() -> None:
         state.append(configuration(version, 5, version))
         state.commit_up_to(state.log.last)
     assert state.take_news().configured == [FAILURE, FAILURE]
-    for piece in state.pieces():
-        copy.replay(piece)
+    for chunk in state.pieces():
+        copy.replay(chunk)
     assert [(one.configuration.version, one.attempted) for one in (state, copy)] == [(1, 2), (1, 2)]
 
 
@@ -377,8 +377,8 @@ def test_an_upgrade_that_comes_with_a_checkpoint_is_not_stored_while_older_recor
         one.commit_up_to(1)
     source.append(configuration(8, 8, 2))
     source.commit_up_to(2)
-    for piece in source.pieces():
-        state.replay(piece)
+    for chunk in source.pieces():
+        state.replay(chunk)
     assert state.checkpoints.upgrade_written == written
 
 
@@ -387,12 +387,12 @@ def test_the_state_before_a_configuration_cannot_be_read_after_it() -> None:
     state = ReplicatedState(Tape(), 9, 2)
     state.append(request(opened(state, 1), 1))
     state.commit_up_to(2)
-    former = state.checkpoint
-    assert former is not None
-    assert state.checkpoints.read("reader", former, b"", 100) is not None
+    previous = state.checkpoint
+    assert previous is not None
+    assert state.checkpoints.read("reader", previous, b"", 100) is not None
     state.append(configuration(1, 5))
     state.commit_up_to(3)
-    assert state.checkpoints.at(former.position, former.hash) is None
+    assert state.checkpoints.at(previous.position, previous.hash) is None
 
 
 def test_the_outcome_of_a_configuration_is_one_wherever_a_checkpoint_is_due() -> None:
@@ -553,8 +553,8 @@ def test_a_configuration_where_a_checkpoint_is_due_is_in_it() -> None:
     other = ReplicatedState(Tape(), 9, 3)
     opened(other, 2)
     other.commit_up_to(1)
-    for piece in state.pieces():
-        other.replay(piece)
+    for chunk in state.pieces():
+        other.replay(chunk)
     assert other.configuration == state.configuration == Configuration(1, 5)
     other.check_invariants()
 
@@ -617,11 +617,11 @@ def test_the_largest_results() -> None:
 def test_results_that_are_large_together(size: int, are_large: bool) -> None:
     """Seventeen of them have more than 16,384 bytes, or not. One that is shorter than a reference stays in any case."""
     state = ReplicatedState(Desk(), 10, NEVER)
-    told: list[bytes] = []
-    state.on_large_result = lambda _, result: told.append(result)
+    reported: list[bytes] = []
+    state.on_large_result = lambda _, result: reported.append(result)
     results = state.append(Request(CLIENT, opened(state, 1), 1, 0, 0, (b"%d" % size,) * 17 + (b"x",)))
     assert results is not None
-    assert told == [bytes(size)] * 17 * are_large
+    assert reported == [bytes(size)] * 17 * are_large
     assert {len(result) for result in results} == {REFERENCE_BYTES if are_large else size, 0}
 
 
@@ -678,24 +678,24 @@ def test_a_state_that_came_as_a_checkpoint_goes_on_as_if_it_had_been_executed() 
     state = ReplicatedState(Tape(), 9, NEVER)
     state.append_all([opening(7), configuration(1, 5)])
     state.commit_up_to(2)
-    former = state.checkpoint
-    assert former is not None
-    assert state.checkpoints.read("reader", former, b"", 100) is not None
+    previous = state.checkpoint
+    assert previous is not None
+    assert state.checkpoints.read("reader", previous, b"", 100) is not None
     state.checkpoints.kept_after["reader"] = 2
-    pieces = list(source.pieces())
-    for piece in pieces:
-        state.replay(piece)
+    chunks = list(source.pieces())
+    for chunk in chunks:
+        state.replay(chunk)
     assert (state.take_news().installed, state.membership) == (4, members(1, 2, 3))
     assert state.snapshot() == source.snapshot()
-    assert state.checkpoints.size == sum(len(piece.data) for piece in pieces)
-    assert (state.checkpoints.kept_after, state.checkpoints.at(former.position, former.hash)) == ({}, None)
+    assert state.checkpoints.size == sum(len(chunk.data) for chunk in chunks)
+    assert (state.checkpoints.kept_after, state.checkpoints.at(previous.position, previous.hash)) == ({}, None)
     assert state.is_committed_as(3, b"of an entry that it never had")
     assert state.checkpoint is not None
     first = state.checkpoints.read("reader", state.checkpoint, b"", 1_000_000)
     for number in (3, 4):
         state.append(request(session, number))
         state.commit_up_to(state.log.last)
-    assert as_record(first) == pieces[0]
+    assert as_record(first) == chunks[0]
     state.check_invariants()
 
 
@@ -706,8 +706,8 @@ def test_who_was_given_a_checkpoint_has_the_next_ones_where_others_have_them() -
     source.append_all([*(request(session, number) for number in range(1, 5)), configuration(1, 3)])
     source.commit_up_to(6)
     state = ReplicatedState(Tape(), 9, 4)
-    for piece in source.pieces():
-        state.replay(piece)
+    for chunk in source.pieces():
+        state.replay(chunk)
     assert source.checkpoints.readers == {}, "nothing is kept for who has read all of it"
     for one in (source, state):
         one.append_all([opening(nonce) for nonce in range(2, 9)])
@@ -717,14 +717,14 @@ def test_who_was_given_a_checkpoint_has_the_next_ones_where_others_have_them() -
 
 def test_who_begins_with_a_backup_keeps_as_many_sessions_as_who_is_given_its_state() -> None:
     """Else they would drop others, and answer differently."""
-    former, first, later = (ReplicatedState(Tape(), 9, NEVER) for _ in range(3))
-    for one, life in ((former, b"former life"), (first, b"life"), (later, b"life")):
+    previous, first, later = (ReplicatedState(Tape(), 9, NEVER) for _ in range(3))
+    for one, life in ((previous, b"former life"), (first, b"life"), (later, b"life")):
         one.begin_life(life)
-    former.append_all([opening(1), configuration(1, 3)])
-    former.commit_up_to(2)
-    first.begin_with(b"former life", former.records())
-    for piece in first.pieces():
-        later.replay(piece)
+    previous.append_all([opening(1), configuration(1, 3)])
+    previous.commit_up_to(2)
+    first.begin_with(b"former life", previous.records())
+    for chunk in first.pieces():
+        later.replay(chunk)
     for one in (first, later):
         one.append_all([opening(nonce) for nonce in range(2, 9)])
     assert first.snapshot() == later.snapshot()
@@ -743,8 +743,8 @@ def test_nothing_stays_of_a_checkpoint_that_came_in_part() -> None:
     assert part is not None
     assert part.following is not None
     state = ReplicatedState(Tape(), 9, 3)
-    for piece in (part, *source.pieces()):
-        state.replay(piece)
+    for chunk in (part, *source.pieces()):
+        state.replay(chunk)
     assert state.snapshot() == source.snapshot()
 
 
@@ -872,9 +872,9 @@ def test_entries_are_dropped_a_few_operations_at_a_time(monkeypatch: pytest.Monk
         is_opening = number // 10 % 2 == 0
         state.append(opening(1 + number) if is_opening else Request(CLIENT, session, number, 0, 0, (b"x",) * 3))
         weights.append(1 if is_opening else 3)
-        former = state.log.start
+        previous = state.log.start
         state.commit_up_to(state.log.last)
-        dropped = weights[former + 1 : state.log.start + 1]
+        dropped = weights[previous + 1 : state.log.start + 1]
         assert sum(dropped[:-1]) < (4 if is_opening else 6)
     assert state.log.start > 100
 
@@ -991,21 +991,21 @@ def test_a_configuration_is_not_executed_by_the_commit_of_an_entry_before_it():
 
 
 def test_a_state_that_is_passed_on_tells_the_former_watcher_of_no_checkpoint():
-    state, told = ReplicatedState(Tape(), 10, 2), []
-    state.on_checkpoint = lambda: told.append(state.committed)
+    state, reported = ReplicatedState(Tape(), 10, 2), []
+    state.on_checkpoint = lambda: reported.append(state.committed)
     state.pass_on(None)
     for nonce in range(1, 5):
         opened(state, nonce)
     state.commit_up_to(4)
-    assert (state.take_news().checkpoint, told) == (True, [])
+    assert (state.take_news().checkpoint, reported) == (True, [])
 
 
 def test_any_protocol_begins_with_a_backup_whose_log_repeats_a_request():
-    former = ReplicatedState(Tape(), 9, NEVER, repeats=True)
-    former.begin_life(b"former life")
-    once = Request(CLIENT, opened(former, 1), 1, 0, 0, (b"once",))
-    former.append_all([once, once])
+    previous = ReplicatedState(Tape(), 9, NEVER, repeats=True)
+    previous.begin_life(b"former life")
+    once = Request(CLIENT, opened(previous, 1), 1, 0, 0, (b"once",))
+    previous.append_all([once, once])
     restored = ReplicatedState(Tape(), 9, NEVER)
     restored.begin_life(b"new life")
-    restored.begin_with(b"former life", former.records())
+    restored.begin_with(b"former life", previous.records())
     assert restored.machine.cells == [b"once"]

@@ -91,12 +91,12 @@ def test_a_configuration_takes_effect_though_the_commit_before_it_had_consequenc
 def test_a_watch_ends_with_the_next_commit():
     state = opened(NullMachine())
     state.watch()
-    had_news = []
+    had_batch = []
     for _ in range(2):
         commit(state, 1)
-        had_news.append(state.has_batch)
+        had_batch.append(state.has_batch)
         state.take_news()
-    assert had_news == [True, False]
+    assert had_batch == [True, False]
 
 
 def test_events_before_an_installed_checkpoint_are_not_told_since_later_ones_are_missing():
@@ -104,11 +104,11 @@ def test_events_before_an_installed_checkpoint_are_not_told_since_later_ones_are
     behind.keeps_events = True
     commit(ahead, 3, ORDER)
     commit(behind, 1, ORDER)
-    (piece,) = ahead.pieces()
-    behind.receive(piece)
-    behind.install(piece)
-    news = behind.take_news()
-    assert (news.installed, news.events) == (4, [])
+    (chunk,) = ahead.pieces()
+    behind.receive(chunk)
+    behind.install(chunk)
+    batch = behind.take_news()
+    assert (batch.installed, batch.events) == (4, [])
 
 
 def test_a_large_machine_keeps_undo_data_back_to_the_newest_checkpoint():

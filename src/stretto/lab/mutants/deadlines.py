@@ -6,7 +6,7 @@ from stretto.lab.mutants.hunters import Hunter, deadlines, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _DEADLINES = "stretto.replication.clocks.deadline_order"
-_MENDING = "stretto.protocols.adaptive.log_repair"
+_LOG_REPAIR = "stretto.protocols.adaptive.log_repair"
 _SLOW_PATH = "stretto.protocols.adaptive.slow_path"
 
 
@@ -18,7 +18,7 @@ MUTANTS = (
     Mutant(
         "deadlines-late-put-in-its-place",
         "The leader appends a late request, and does not put it where its deadline belongs",
-        _MENDING,
+        _LOG_REPAIR,
         "        if group.is_leader:\n",
         "        if group.is_leader:\n"
         "            tail = self.state.log.entries(first)\n"
@@ -85,7 +85,7 @@ MUTANTS = (
     Mutant(
         "deadlines-leader-keeps-its-order-to-itself",
         "After a late request, the leader sends its order",
-        _MENDING,
+        _LOG_REPAIR,
         "            self._send(first, group.peers, first)\n",
         "            pass\n",
         _shown_by("test_the_leader_sends_its_order_after_a_late_request"),
@@ -93,7 +93,7 @@ MUTANTS = (
     Mutant(
         "deadlines-follower-keeps-its-own-order",
         "After a late request, a follower asks for the leader's order",
-        _MENDING,
+        _LOG_REPAIR,
         "            self.port.send(group.leader, Late(group.incarnations, group.view, first))\n",
         "            pass\n",
         _shown_by("test_a_follower_asks_for_the_leaders_order_after_a_late_request"),

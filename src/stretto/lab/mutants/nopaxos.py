@@ -16,8 +16,8 @@ MUTANTS = (
         "nopaxos-leader-alone",
         "A result is accepted when f others have the leader's log, not one fewer",
         _CLIENT,
-        "for place in places.values()) >= self._majority:",
-        "for place in places.values()) >= self._majority - 1:",
+        "for vote in votes.values()) >= self._majority:",
+        "for vote in votes.values()) >= self._majority - 1:",
         sequencers(3),
     ),
     Mutant(

@@ -51,7 +51,7 @@ MUTANTS = (
         "vote-counted-twice",
         "A second answer of a voter replaces its first",
         _QUORUMS,
-        "            self._votes[former] -= 1\n",
+        "            self._votes[previous] -= 1\n",
         "            pass\n",
         network(3),
     ),

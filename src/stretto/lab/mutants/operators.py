@@ -52,7 +52,7 @@ MUTANTS = (
         "state-of-a-former-life",
         "A replica takes entries and checkpoints only from its own life of the cluster",
         "stretto.replication.gate",
-        "if rule.names_life and",
+        "if rule.has_cluster_id and",
         "if False and",
         steady("restore,restart,partition", "limits.checkpoint_operations=7", protocol="multipaxos"),
     ),

@@ -15,7 +15,7 @@ MUTANTS = (
         "query-answered-by-one",
         "A query completes with a quorum of equal answers, not with the first",
         _CALLS,
-        "votes = countOf(answers.values(), reply)",
+        "votes = countOf(replies.values(), reply)",
         "votes = self._n",
         swarm("--protocol", "multipaxos", *_READS, *_FAULTS),
     ),

@@ -5,13 +5,13 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import scenario
 from stretto.lab.mutants.mutant import Mutant
 
-_RESTING = "stretto.replication.views.quiescence"
+_QUIESCENCE = "stretto.replication.views.quiescence"
 
 MUTANTS = (
     Mutant(
         "rest-without-all-followers",
         "The leader rests only when all followers that it hears do",
-        _RESTING,
+        _QUIESCENCE,
         "if not self.group.quiescent and self.awaited <= self.answered and ",
         "if not self.group.quiescent and ",
         scenario("test_resting.py::test_a_member_of_a_release_without_rest_keeps_the_leader_awake"),
@@ -27,7 +27,7 @@ MUTANTS = (
     Mutant(
         "rest-wake-not-repeated",
         "A follower tells its leader several times to wake",
-        _RESTING,
+        _QUIESCENCE,
         "_WAKES = 4",
         "_WAKES = 1",
         scenario("test_resting.py::test_a_follower_tells_its_leader_four_times_to_wake"),
@@ -35,7 +35,7 @@ MUTANTS = (
     Mutant(
         "rest-outlasts-the-sequencer",
         "A leader that does not hear its sequencer wakes",
-        _RESTING,
+        _QUIESCENCE,
         " or not all(part.may_rest_on() for part in self.shared.parts):",
         ":",
         scenario("test_resting.py::test_a_sequencer_that_is_lost_during_a_rest_is_replaced"),

@@ -40,7 +40,7 @@ _COLLISION_OF_WHICH_ONE_VOTER_KNOWS = Script(
     """,
 )
 
-_ANSWERS_OF_TWO_VIEWS = Script(
+_REPLIES_OF_TWO_VIEWS = Script(
     "speculative",
     "replicas=5,operations=2,timers=12,views=9",
     # r3 and r4 have answered a in view 0, r0 and r1 at the same position in view 1. r2 was in view 1 without a.
@@ -355,7 +355,7 @@ MUTANTS = (
                 return None
             sent.tally = self.new_tally(message)
 """,
-        after(_ANSWERS_OF_TWO_VIEWS),
+        after(_REPLIES_OF_TWO_VIEWS),
     ),
     Mutant(
         "requests-appended-between-views",
@@ -395,7 +395,7 @@ MUTANTS = (
         "nopaxos-request-wins-over-no-op",
         "In a merge, a no-op in any log replaces the request that was stamped for its position",
         "stretto.protocols.nopaxos.merging",
-        "                merged[place] = NO_OP\n",
+        "                merged[index] = NO_OP\n",
         "                pass\n",
         after(_VOTES_WITH_AND_WITHOUT_A_NO_OP),
     ),

@@ -155,7 +155,7 @@ class Sweep:
         digests = {item.nodeid: digest_of(item.path) for item in items}
         unknown = [item for item in items if item.nodeid not in self._known or self._known[item.nodeid].digest != digests[item.nodeid]]
         probes = Probes()
-        former = self._plant_probes(probes) if unknown else []
+        previous = self._plant_probes(probes) if unknown else []
         signal.signal(signal.SIGPROF, _skip)
         for item, following in _with_following(unknown):
             if self.failed or monotonic() >= self._deadline:
@@ -172,7 +172,7 @@ class Sweep:
             if not self.failed:
                 self._known[item.nodeid] = noticed
                 self._on_noticed(noticed)
-        for function, code in former:
+        for function, code in previous:
             function.__code__ = code
 
     def _digest(self, file: Path) -> str:
@@ -207,15 +207,15 @@ class Sweep:
 
     def _plant_probes(self, probes: Probes) -> list[tuple[FunctionType, CodeType]]:
         """Give all functions with mutants their code with probes. Returns them, with the code that they had."""
-        former = []
+        previous = []
         for file, source in self._sources.items():
             for place, code in codes(with_probes(source, self._numbered[file]), file).items():
                 function = self._functions.get(place)
                 if function is not None:
-                    former.append((function, function.__code__))
+                    previous.append((function, function.__code__))
                     function.__globals__["probe"] = probes.probe
                     function.__code__ = code
-        return former
+        return previous
 
     # With a mutant
 

@@ -7,7 +7,7 @@ from stretto.lab.mutants.mutant import Mutant
 
 _TIMEKEEPING = "stretto.replication.clocks.cluster_time"
 _READINGS = "stretto.replication.clocks.samples"
-_STAMPS = "stretto.replication.clocks.timestamp_check"
+_TIMESTAMP_CHECK = "stretto.replication.clocks.timestamp_check"
 _WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
 
 
@@ -44,8 +44,8 @@ MUTANTS = (
         "time-lower-one-taken-over",
         "A new leader goes on with the highest time that it and f others have",
         _TIMEKEEPING,
-        "return max(_least_ns(",
-        "return min(_least_ns(",
+        "return max(_lower_bound_ns(",
+        "return min(_lower_bound_ns(",
         scenario("test_time.py::test_a_paused_leader_takes_the_time_of_a_follower_that_has_not_heard_it_for_seconds"),
     ),
     Mutant(
@@ -60,7 +60,7 @@ MUTANTS = (
         "time-unconfirmed-one-in-full",
         "A time that was not confirmed lately counts less what may have been steered since",
         _TIMEKEEPING,
-        "return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)",
+        "return max(_lower_bound_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)",
         "return max(offset_ns for _, offset_ns in times)",
         scenario("test_time.py::test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead"),
     ),
@@ -68,8 +68,8 @@ MUTANTS = (
         "time-steering-hidden-by-slow-questions",
         "A time that was told counts as the lower bound by its last answer",
         _READINGS,
-        "= told_ns - now_ns, told_ns - sent_ns,",
-        "= min(max(self.offset_ns, told_ns - now_ns), told_ns - sent_ns), told_ns - sent_ns,",
+        "= reported_ns - now_ns, reported_ns - sent_ns,",
+        "= min(max(self.offset_ns, reported_ns - now_ns), reported_ns - sent_ns), reported_ns - sent_ns,",
         scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
     ),
     Mutant(
@@ -92,7 +92,7 @@ MUTANTS = (
         "new-origin-told-at-once",
         "A leader gives a time of a new origin to clients only when f others have it",
         _TIMEKEEPING,
-        "return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f",
+        "return sum(self._has_our_time(peer, now_ns) for peer in self._replies) >= self._group.quorums.f",
         "return True",
         scenario("test_time.py::test_a_time_that_only_the_leader_has_stamps_no_call"),
     ),
@@ -124,14 +124,14 @@ MUTANTS = (
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
         "stretto.replication.clients.clock_estimate",
-        "max((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
-        "min((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
+        "max((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
+        "min((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
         scenario("test_time.py::test_a_follower_whose_virtual_machine_was_paused_misleads_no_client"),
     ),
     Mutant(
         "time-moved-by-a-client",
         "No stamp is further ahead of the cluster's time than the margin of a lease",
-        _STAMPS,
+        _TIMESTAMP_CHECK,
         "min(2 * self._skew_ns, LEAD_NS)",
         "2 * self._skew_ns",
         scenario("test_time.py::test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease"),
@@ -139,7 +139,7 @@ MUTANTS = (
     Mutant(
         "stamp-judged-by-a-former-view",
         "The log's time limits stamps until a replica has the time of its view",
-        _STAMPS,
+        _TIMESTAMP_CHECK,
         "if keeper.lacks_views_time:\n            if not",
         "if not limits_ns:\n            if not",
         _WENT_BACK,

@@ -34,7 +34,7 @@ class ReorderingMonitor:
 
     def __init__(self) -> None:
         self._window_end = 0
-        self._mended = 0
+        self._repaired = 0
         self._slow_until = 0  # a log position
         self._interval_end_ns = 0
         self._requests = 0
@@ -48,9 +48,9 @@ class ReorderingMonitor:
     def on_order_repaired(self, count: int, last: int, now_ns: int) -> None:
         """Count requests that were repaired on the fast path."""
         if last >= self._window_end:
-            self._window_end, self._mended = last + WINDOW, 0
-        self._mended += count
-        if self._mended > MAX_SHARE * WINDOW:
+            self._window_end, self._repaired = last + WINDOW, 0
+        self._repaired += count
+        if self._repaired > MAX_SHARE * WINDOW:
             self._window_end = 0
             self._slow_until = last + SLOW_REQUESTS
             self._begin_interval(now_ns)
@@ -77,4 +77,4 @@ class ReorderingMonitor:
         """The counters that can still affect a decision, as canonical plain data."""
         if self.needs_slow_path(last):
             return [self._slow_until, self._interval_end_ns - now_ns, self._requests, self._concurrent, self._previous_client]
-        return [self._window_end, self._mended] if last < self._window_end else []
+        return [self._window_end, self._repaired] if last < self._window_end else []

@@ -40,7 +40,7 @@ from stretto.replication.group import NORMAL
 from stretto.replication.leader.log_replication import LeaderLog, LogEvents
 from stretto.replication.leader.pipeline import PreparePipeline
 from stretto.replication.messages import ANNOUNCEMENT, DoViewChange, Request, Results
-from stretto.replication.normal_case import Answering, SpeculatingReplica
+from stretto.replication.normal_case import ReplyTemplate, SpeculatingReplica
 from stretto.replication.views.leader_hint import Announcing
 from stretto.replication.views.merge import merge_matched
 
@@ -99,11 +99,11 @@ class AdaptiveReplica(SpeculatingReplica):
             slow_path.on_sync_position()
         return None
 
-    def answering_at_once(self) -> Answering | None:
+    def reply_template(self) -> ReplyTemplate | None:
         if self.leader_log.slow_path:
             return None
         slow_path = self.slow_path
-        return Answering(AdaptiveReply, (SPECULATIVE, slow_path.leader_only), slow_path.next_sync_position)
+        return ReplyTemplate(AdaptiveReply, (SPECULATIVE, slow_path.leader_only), slow_path.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
         """Reply again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""

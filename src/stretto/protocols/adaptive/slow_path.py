@@ -77,7 +77,7 @@ class SlowPath(Part):
         self._operations = config.limits.sync_operations
         self._reordering = ReorderingMonitor()
         self._unanswered = NEVER  # the first position that was appended on the slow path in this burst
-        self.timers = {"path": self.on_timer, "answer": self._send_and_answer}
+        self.timers = {"path": self.on_timer, "answer": self._send_and_reply}
 
     def begin_view(self) -> None:
         """See `Part`. A view starts on the fast path, unless the members that still run are fewer than a superquorum."""
@@ -131,7 +131,7 @@ class SlowPath(Part):
             self._unanswered = self.state.log.last
             self.port.set_timer("answer", 0)
 
-    def _send_and_answer(self) -> None:
+    def _send_and_reply(self) -> None:
         """Send the Prepare before our replies, so that followers answer while we do.
 
         In the other order, all callers wait for the followers at once, and the leader is idle

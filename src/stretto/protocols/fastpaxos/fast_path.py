@@ -50,15 +50,15 @@ class FastPath(Part):
         self.collisions = 0
         self._spoken: dict[int, int] = {}
         self._max_ahead = config.limits.max_pending_requests
-        self._patience_ns = config.timeouts.ns("sync_patience")
-        self._backoff = Backoff(self._patience_ns)
+        self._overdue_ns = config.timeouts.ns("sync_patience")
+        self._backoff = Backoff(self._overdue_ns)
         self.handlers = {Accepted: self.on_accepted}
         self.timers = {"resolve": self.on_timer}
 
     def begin_view(self) -> None:
         if self.group.is_leader:
             self.awaited = self.state.committed
-            self.port.set_timer("resolve", self._patience_ns)
+            self.port.set_timer("resolve", self._overdue_ns)
 
     def leave_view(self) -> None:
         self.port.cancel_timer("resolve")
@@ -129,7 +129,7 @@ class FastPath(Part):
         """If entries are overdue, no longer wait for followers that have not accepted them, and begin a classic round."""
         awaited, self.awaited = self.awaited, self.state.log.last
         is_overdue = awaited > self.state.committed
-        self.port.set_timer("resolve", self._backoff.after((self.group.view, self.state.committed)) if is_overdue else self._patience_ns)
+        self.port.set_timer("resolve", self._backoff.after((self.group.view, self.state.committed)) if is_overdue else self._overdue_ns)
         if is_overdue:
             acknowledged = self.leader_log.acknowledged
             peers = set(self.group.peers)

@@ -68,13 +68,13 @@ class NoPaxosClient(SessionClient):
         return None
 
     def _count(self, sent: SentRequest, tally: ReplyTally, source: Address, message: NoPaxosReply) -> None:
-        places = tally.places
-        places[source] = (message.position, message.hash, message.outcome)
+        votes = tally.places
+        votes[source] = (message.position, message.hash, message.outcome)
         leader = tally.view % self.n
         if source == leader:
             tally.results = message.results
-        leaders = places.get(leader)
-        if leaders is not None and sum(place == leaders for place in places.values()) >= self._majority:
+        leaders = votes.get(leader)
+        if leaders is not None and sum(vote == leaders for vote in votes.values()) >= self._majority:
             self.finish(sent, tally.results, message.oldest_use)
 
     def forget_views(self) -> None:

@@ -20,11 +20,11 @@ def merge(votes: Mapping[int, DoViewChange]) -> list[Request]:
     _, base, _ = commit_base(votes)
     merged: list[Request] = []
     for vote in latest(votes).values():
-        for place, request in enumerate(vote.entries[base - vote.committed :]):
-            if place == len(merged):
+        for index, request in enumerate(vote.entries[base - vote.committed :]):
+            if index == len(merged):
                 merged.append(request)
             elif request == NO_OP:
-                merged[place] = NO_OP
+                merged[index] = NO_OP
             else:
-                assert merged[place] in (request, NO_OP), "two requests were stamped for one position"
+                assert merged[index] in (request, NO_OP), "two requests were stamped for one position"
     return merged

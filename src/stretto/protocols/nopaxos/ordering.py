@@ -57,7 +57,7 @@ class Ordering(Part):
         shared: Shared,
         view_change: ViewChange,
         session: SequencerSession,
-        time_stamps: TimestampCheck,
+        timestamp_check: TimestampCheck,
         admission: Admission,
         append: Callable[[Request], None],
         answer_range: Callable[[int, int], None],
@@ -66,7 +66,7 @@ class Ordering(Part):
         config = shared.config
         self.view_change = view_change
         self.session = session
-        self.time_stamps = time_stamps
+        self.timestamp_check = timestamp_check
         self.admission = admission
         self.origin = 0
         self.known = 0
@@ -127,7 +127,7 @@ class Ordering(Part):
         if position < next_position:
             return group.ignore("stamp for a place that is taken")
         time_ns = message.request.time_ns
-        if time_ns > self.time_stamps.limit_ns and not self.time_stamps.allows(time_ns):
+        if time_ns > self.timestamp_check.limit_ns and not self.timestamp_check.allows(time_ns):
             group.ignore("stamped far ahead of the cluster's time")
             return self.notice(position)  # as if it were lost
         if position == next_position and group.accepting and not self.admission.is_slice_over():
@@ -166,7 +166,7 @@ class Ordering(Part):
         If requests were appended, the missing ones are later than requests that have arrived, and the replica asks for them at once.
         """
         log = self.state.log
-        former = log.last
+        previous = log.last
         while self._has_backlog():
             if self.admission.is_slice_over():
                 self._delay.sample(self.out_of_order, next(reversed(self.out_of_order)))
@@ -176,7 +176,7 @@ class Ordering(Part):
         self._delay.end()
         if self.known <= log.last:
             self._close()
-        elif log.last > former:
+        elif log.last > previous:
             self._wait(0)
         else:
             self.notice(self.known)
@@ -277,12 +277,12 @@ class Ordering(Part):
         last = message.first + len(message.entries) - 1
         if message.first > log.last + 1 or last <= self.matched:
             return group.ignore("a gap that is not open here")
-        former = log.last
-        behind = log.entries(last + 1) if last < former else []
+        previous = log.last
+        behind = log.entries(last + 1) if last < previous else []
         removed = self.state.adopt(message.first - 1, [*message.entries, *behind])
         if message.first - 1 <= self.matched:
             self.matched = last
-        self._answer_range(former - len(removed) + 1, log.last)
+        self._answer_range(previous - len(removed) + 1, log.last)
         self._forget_placed()
         return self.go_on()
 

@@ -98,8 +98,8 @@ class NoPaxosReplica(PeerReplica):
             self.answer(request, log.last, None)
         else:
             announced = results if self.group.is_leader else None
-            place = (self.group.view, self.session.sequencer, log.last, log.last_hash)
-            reply = NoPaxosReply(*place, request.session, request.number, checksum(results), announced, False)
+            header = (self.group.view, self.session.sequencer, log.last, log.last_hash)
+            reply = NoPaxosReply(*header, request.session, request.number, checksum(results), announced, False)
             self.port.send(request.client, reply)
         if log.last >= self.sync.next_sync_position and self.group.is_leader:
             self.sync.begin_round()
@@ -122,10 +122,10 @@ class NoPaxosReplica(PeerReplica):
         committed = position <= self.state.agreed
         summary = self.state.log.hash_at(position) if position >= self.state.log.start else b""
         announced = results if committed or self.group.is_leader else None
-        place = (self.group.view, self.session.sequencer, position, summary)
+        header = (self.group.view, self.session.sequencer, position, summary)
         outcome = checksum(results)
         oldest_use = self.state.sessions.oldest_use() if results is None else 0
-        reply = NoPaxosReply(*place, request.session, request.number, outcome, announced, committed, oldest_use)
+        reply = NoPaxosReply(*header, request.session, request.number, outcome, announced, committed, oldest_use)
         return self.port.send(request.client, reply)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:

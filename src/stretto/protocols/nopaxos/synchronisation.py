@@ -89,8 +89,8 @@ class Synchronisation(Part):
         incarnation = message.incarnations[source]
         self.outcomes.note(source, incarnation, message.position, message.outcome)
         self.view_change.note_entered(source, incarnation)
-        former = self.acknowledged.get(source)
-        if former is None or former < (incarnation, message.position):
+        previous = self.acknowledged.get(source)
+        if previous is None or previous < (incarnation, message.position):
             self.acknowledged[source] = (incarnation, message.position)
             self._commit()
         return None

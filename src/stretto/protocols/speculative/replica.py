@@ -32,7 +32,7 @@ from stretto.replication.clocks.deadline_order import Deadlines
 from stretto.replication.gate import FROM_CLIENT, FROM_LEADER, ORDERED_REQUEST_RULES, PEER_RULES, Action, Rules, in_view
 from stretto.replication.group import NORMAL
 from stretto.replication.messages import Commit, DoViewChange, Forward, Request, Results
-from stretto.replication.normal_case import Answering, SpeculatingReplica
+from stretto.replication.normal_case import ReplyTemplate, SpeculatingReplica
 from stretto.replication.part import ignore_event
 from stretto.replication.views.merge import merge_supported
 
@@ -69,8 +69,8 @@ class SpeculativeReplica(SpeculatingReplica):
         if log.last >= self.sync.next_sync_position:
             self.sync.on_sync_position()
 
-    def answering_at_once(self) -> Answering:
-        return Answering(SpeculativeReply, (False,), self.sync.next_sync_position)
+    def reply_template(self) -> ReplyTemplate:
+        return ReplyTemplate(SpeculativeReply, (False,), self.sync.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
         """Reply again, with the request's present position."""

@@ -82,7 +82,7 @@ class Synchronisation(Part):
         self._longer = 1  # the leader's wait for replies, as a multiple of the timeout
         self._calm_rounds = 0
         self._interval_ns = config.timeouts.ns("sync_interval")
-        self._patience_ns = config.timeouts.ns("sync_patience")
+        self._catch_up_ns = config.timeouts.ns("sync_patience")
         self._timeout_ns = config.timeouts.ns("sync_timeout")
         self._conflict_interval_ns = config.timeouts.ns("conflict_interval")
         self._operations = config.limits.sync_operations
@@ -92,7 +92,7 @@ class Synchronisation(Part):
             SyncReply: self.on_sync_reply,
             Commit: self.on_commit,
         }
-        self.timers = {"sync": self.on_sync_timer, "patience": self.on_patience_timer, "overdue": self.on_overdue_timer}
+        self.timers = {"sync": self.on_sync_timer, "patience": self.on_catch_up_timer, "overdue": self.on_overdue_timer}
 
     def begin_view(self) -> None:
         """See `Part`. The leader begins to synchronise."""
@@ -114,7 +114,7 @@ class Synchronisation(Part):
         if self.group.is_leader:
             self._begin_round()
         elif self.awaited is not None and self.state.log.last >= self.awaited:
-            self._answer_sync()
+            self._reply_to_sync()
 
     def on_ended(self, member: Address) -> None:
         """See `Part`. If no superquorum is left, calls complete only by a reconciliation, so run a round that leads to one."""
@@ -134,7 +134,7 @@ class Synchronisation(Part):
             if not self._round_in_progress():
                 self._begin_round()
         else:
-            self._answer_sync()
+            self._reply_to_sync()
 
     # The leader's part
 
@@ -146,7 +146,7 @@ class Synchronisation(Part):
         self.round = SyncRound(log.last, group.quorums, now)
         self._set_next_sync_position()
         self._send_sync(self.round)
-        self._count_answer(self.round, group.index, log.last_hash)
+        self._count_reply(self.round, group.index, log.last_hash)
 
     def _send_sync(self, round_: SyncRound) -> None:
         group, committed = self.group, self.state.committed
@@ -194,9 +194,9 @@ class Synchronisation(Part):
         self.view_change.note_entered(source, incarnation)
         if self.round is None or message.position != self.round.position:
             return self.group.ignore("answer to another synchronisation")
-        return self._count_answer(self.round, source, message.hash)
+        return self._count_reply(self.round, source, message.hash)
 
-    def _count_answer(self, round_: SyncRound, voter: int, summary: bytes | None) -> None:
+    def _count_reply(self, round_: SyncRound, voter: int, summary: bytes | None) -> None:
         if round_.tally.add(voter, summary) is Outcome.WON:
             assert summary is not None
             self.round = None
@@ -256,15 +256,15 @@ class Synchronisation(Part):
             return group.ignore("about a position that was compacted")
         if self.awaited != message.position:
             self.awaited = message.position
-            self.port.set_timer("patience", self._patience_ns)
+            self.port.set_timer("patience", self._catch_up_ns)
         self.next_sync_position = message.position
         if group.accepting and log.last >= message.position:
-            self._answer_sync()
+            self._reply_to_sync()
             if message.position == message.committed:  # otherwise the leader may have more by now
                 self.forwarding.compare(message.position)
         return None
 
-    def _answer_sync(self) -> None:
+    def _reply_to_sync(self) -> None:
         """Send the leader our hash at the position that it asked about."""
         assert self.awaited is not None
         if self.awaited >= self.state.log.start:  # otherwise the position was committed before
@@ -273,7 +273,7 @@ class Synchronisation(Part):
         self.next_sync_position = NEVER
         self.port.cancel_timer("patience")
 
-    def on_patience_timer(self) -> None:
+    def on_catch_up_timer(self) -> None:
         """Our log has still not reached the Sync's position: say so. When it gets there, another reply follows."""
         if self.awaited is not None:
             self._reply(self.awaited, None, None)
@@ -298,7 +298,7 @@ class Synchronisation(Part):
             self.transfer.repair(position, summary, self.group.leader)
         elif self.overdue is None:
             self.overdue = (position, summary)
-            self.port.set_timer("overdue", self._patience_ns)
+            self.port.set_timer("overdue", self._catch_up_ns)
 
     def on_overdue_timer(self) -> None:
         """If the committed entries have still not arrived, fetch them."""

@@ -14,10 +14,10 @@ from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchC
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.checkpoint import Assembly, as_record
 
-_PATIENCE = 50
+_TIMEOUT = 50
 """The time after which another replica is asked, as a multiple of `retransmit_ms`."""
 
-_ROOM = 262_144
+_CHUNK_BYTES = 262_144
 
 
 class Copying:
@@ -43,7 +43,7 @@ class Copying:
         *,
         life: bytes,
     ) -> None:
-        self._life = life
+        self._cluster_id = life
         self._port = port
         self._n = config.n
         self._source = source
@@ -52,7 +52,7 @@ class Copying:
         self._add = add
         self._done = done
         self._rescues = rescues
-        self._interval_ns = _PATIENCE * config.timeouts.ns("retransmit")
+        self._interval_ns = _TIMEOUT * config.timeouts.ns("retransmit")
         self._position = 0  # the records up to this position have arrived
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
@@ -60,7 +60,7 @@ class Copying:
         self._ask()
 
     def _ask(self) -> None:
-        first = Fetch(self._position + 1, self._target, True) if self._rescues else FetchCheckpoint(self._target, b"", b"", _ROOM)
+        first = Fetch(self._position + 1, self._target, True) if self._rescues else FetchCheckpoint(self._target, b"", b"", _CHUNK_BYTES)
         self._port.send(self._source, self._next or first)
         self._port.set_timer("ask", self._interval_ns)
 
@@ -72,7 +72,7 @@ class Copying:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take the next entries, or the next chunk of a checkpoint. A late reply must not restart a complete copy."""
-        if self._position >= self._target or getattr(message, "life", None) != self._life:
+        if self._position >= self._target or getattr(message, "life", None) != self._cluster_id:
             return
         if type(message) is Entries and self._rescues and self._next is None and message.first == self._position + 1 and message.entries:
             for request in message.entries:
@@ -99,7 +99,7 @@ class Copying:
             self._next = None
             self._go_on_after(chunk.position)
         else:
-            self._next = FetchCheckpoint(chunk.position, chunk.hash, following, _ROOM)
+            self._next = FetchCheckpoint(chunk.position, chunk.hash, following, _CHUNK_BYTES)
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:

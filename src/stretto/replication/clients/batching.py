@@ -59,20 +59,20 @@ class Batching:
         self._min_round_trip_ns = self._timeout_ns
         self._calls_in_time = INITIAL_CALLS
         self._max_operations = limits.operations_per_request
-        self._datagram_room = limits.max_datagram_bytes - _REQUEST_BYTES
-        self._result_room = min(self._datagram_room, MAX_TOGETHER)
+        self._max_operation_bytes = limits.max_datagram_bytes - _REQUEST_BYTES
+        self._max_reply_bytes = min(self._max_operation_bytes, MAX_TOGETHER)
         self._result_bytes = 0  # the mean size of a result in the last reply; this estimate falls only slowly
 
     def _max_calls(self) -> int:
-        return max(1, min(self._max_operations, self._calls_in_time, self._result_room // (self._result_bytes + OPERATION_BYTES)))
+        return max(1, min(self._max_operations, self._calls_in_time, self._max_reply_bytes // (self._result_bytes + OPERATION_BYTES)))
 
     def fits(self, calls: Collection[Call]) -> bool:
         """Whether one request can carry all these calls."""
-        return len(calls) <= self._max_calls() and size_of_calls(calls) <= self._datagram_room
+        return len(calls) <= self._max_calls() and size_of_calls(calls) <= self._max_operation_bytes
 
     def new_batch(self, latest_ns: int) -> Batch:
         """An empty request, for calls that have begun by `latest_ns`."""
-        return Batch(self._max_calls(), self._datagram_room, latest_ns)
+        return Batch(self._max_calls(), self._max_operation_bytes, latest_ns)
 
     def note_round_trip(self, sent: SentRequest, now_ns: int) -> None:
         """Size the next requests by the time that this one has taken. The limit at most doubles."""

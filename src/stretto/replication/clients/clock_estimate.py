@@ -24,10 +24,10 @@ _BEHIND_NS = 150_000_000
 _CUT_OFF_NS = 360_000_000
 """The most that a follower's time may be too low because its leader was cut off, in nanoseconds: 3 s of drift and of opposite steering."""
 
-_LONGEST_PATIENCE_NS = 250_000_000
+_MAX_RETRY_NS = 250_000_000
 """The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""
 
-_VAIN_QUESTIONS = 5
+_MAX_FAILED_POLLS = 5
 """The number of requests after which a client accepts the replies of a minority: the other replicas may be unreachable from clients."""
 
 _NEVER = 1 << 63
@@ -45,7 +45,7 @@ class ClientClock:
       missed. A lease that was stamped at once would end before its holder expects it;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
-    - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the
+    - `reported_n`: how many members there really are; 0 until that is known. Unless it is `n`, the
       client would count wrong quorums.
 
     Parameters: `bound`, the client's deadline bound, if any. It is notified when the median or the
@@ -63,15 +63,17 @@ class ClientClock:
         self.offset_ns = self.wait_ns = 0
         self._port = port
         self._has_clock = port.wall_ns is not None
-        self.told_n = n if is_n_sure or not self._has_clock else 0
-        self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; cluster tag 0 if replies have none
+        self.reported_n = n if is_n_sure or not self._has_clock else 0
+        self._n_by_cluster: dict[int, int] | None = (
+            None if self.reported_n else {}
+        )  # None while `n` is sure; cluster tag 0 if replies have none
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
-        self._lives: set[int] = set()  # the cluster tags of the readings
+        self._cluster_tags: set[int] = set()  # the cluster tags of the readings
         self._wall_only = 0  # the replicas that have reported only their wall clock, as bits
         self._asked_ns = -_NEVER
         self._since_ns = -_NEVER  # replies to earlier requests may be from before a pause or a restore
-        self._vain_questions = 0
+        self._failed_polls = 0
         self._heard = self._heard_before = 0  # the replicas that answered the last two requests, as bits
 
     @property
@@ -103,24 +105,24 @@ class ClientClock:
         """Whether fewer than f+1 replicas have replied to the last request for the time."""
         return self._heard.bit_count() <= self.n // 2 and self._asked_ns != -_NEVER
 
-    def is_n_right(self, life: int) -> bool:
+    def is_n_right(self, cluster_tag: int) -> bool:
         """Whether the cluster with this cluster tag is known to have `n` members.
 
         A restored cluster may reach the same epoch with more members, so no quorum counts before
         that.
         """
-        told = self._n_by_life
-        return told is None or (told.get(life, told.get(0)) if life else self.told_n) == self.n
+        reported = self._n_by_cluster
+        return reported is None or (reported.get(cluster_tag, reported.get(0)) if cluster_tag else self.reported_n) == self.n
 
     @property
     def objection(self) -> str:
         """The end of an error's text if the configuration has the wrong number of members; else empty."""
-        if self.told_n in (0, self.n):
+        if self.reported_n in (0, self.n):
             return ""
-        return f". The cluster has {self.told_n} members, and this client calls {self.n}: connect again, with the members' file"
+        return f". The cluster has {self.reported_n} members, and this client calls {self.n}: connect again, with the members' file"
 
-    def ask(self, patience_ns: int, *, repeats: bool = False) -> None:
-        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact.
+    def ask(self, retry_ns: int, *, repeats: bool = False) -> None:
+        """Ask the replicas, if it is time. `retry_ns`: when to ask again as long as the time is not exact.
 
         A client that `repeats` a request asks more often, and issues no timestamps while no replica
         replies. All may have stopped, and the time with them. They would then drop its next request
@@ -128,56 +130,56 @@ class ClientClock:
         """
         if self.pauses.notice():
             self._forget()
-        now_ns, usual_ns = self._port.boot_ns, _LONGEST_PATIENCE_NS if repeats else INTERVAL_NS
-        interval_ns = usual_ns if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
+        now_ns, usual_ns = self._port.boot_ns, _MAX_RETRY_NS if repeats else INTERVAL_NS
+        interval_ns = usual_ns if self.is_exact else min(retry_ns, _MAX_RETRY_NS)
         if self._has_clock and now_ns - self._asked_ns >= interval_ns:
             if repeats and not self._heard and self.is_exact:
                 self.until_ns = -_NEVER
-            if self._vain_questions < _VAIN_QUESTIONS and 0 < len(self._usable(now_ns)) <= self.n // 2:
-                self._vain_questions += 1
+            if self._failed_polls < _MAX_FAILED_POLLS and 0 < len(self._usable(now_ns)) <= self.n // 2:
+                self._failed_polls += 1
             self._asked_ns = now_ns
             self._heard, self._heard_before = 0, self._heard
             for replica in range(self.n):
                 self._port.send(replica, GetTime(now_ns))
 
-    def set_cluster_tag(self, life: int) -> None:
+    def set_cluster_tag(self, cluster_tag: int) -> None:
         """Set the tag of the current cluster. The time of another cluster may be far from its time."""
-        if self._lives - {life}:
+        if self._cluster_tags - {cluster_tag}:
             self._forget()
 
     def _forget(self) -> None:
         """Issue no timestamps until new requests have been answered."""
         self._readings.clear()
-        self._lives.clear()
+        self._cluster_tags.clear()
         self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
 
     def take(self, source: Address, message: TimeReply) -> None:
         """Take a replica's reply."""
         now_ns, bit = self._port.boot_ns, 1 << source
         self._heard |= bit
-        self.told_n = message.replicas or self.told_n or self.n
-        if self._n_by_life is not None and (message.life or not message.replicas):
-            self._n_by_life[cluster_tag_of(message.life) if message.life else 0] = self.told_n
-        if self.told_n != self.n:
+        self.reported_n = message.replicas or self.reported_n or self.n
+        if self._n_by_cluster is not None and (message.life or not message.replicas):
+            self._n_by_cluster[cluster_tag_of(message.life) if message.life else 0] = self.reported_n
+        if self.reported_n != self.n:
             return
         before_ns = self.samples.offset_ns
         self.samples.add(source, message.sent_ns, message.median_ns or message.cluster_ns or message.wall_ns, now_ns)
         if self._bound is not None:
             self._bound.set_time(now_ns + before_ns, now_ns + self.samples.offset_ns)
         if message.life:
-            told = Progress(message.life, message.committed)
-            self.progress = max(told, self.progress) if told.life == self.progress.life else told
+            reported = Progress(message.life, message.committed)
+            self.progress = max(reported, self.progress) if reported.life == self.progress.life else reported
         if message.quality is TimeQuality.STALE or message.sent_ns < self._since_ns or not self._has_clock:
             return
         if message.life:
-            self._lives.add(cluster_tag_of(message.life))
+            self._cluster_tags.add(cluster_tag_of(message.life))
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
             reading.max_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it updated this replica
             reading.max_ns += min(message.slack_ns, FRESH_NS)
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             usable = self._usable(now_ns)
-            if len(usable) <= self.n // 2 and self._vain_questions == _VAIN_QUESTIONS:  # the others may have another leader
+            if len(usable) <= self.n // 2 and self._failed_polls == _MAX_FAILED_POLLS:  # the others may have another leader
                 reading.max_ns += _CUT_OFF_NS if message.quality is TimeQuality.FRESH else min(message.age_ns, FRESH_NS) // STEERING
             self._choose(usable)
 
@@ -188,28 +190,28 @@ class ClientClock:
         """Set the offset from these readings, if there are enough of them."""
         needed = self.n // 2 + 1
         if len(usable) >= needed:
-            self._vain_questions = 0
-        elif self._vain_questions == _VAIN_QUESTIONS:
+            self._failed_polls = 0
+        elif self._failed_polls == _MAX_FAILED_POLLS:
             needed = 1
         if len(usable) >= needed:
             readings = [reading for replica, reading in usable.items() if not self._wall_only >> replica & 1]
             origin = origin_of(max((reading.era for reading in readings), default=()))
-            told = [reading for reading in readings if origin_of(reading.era) == origin]
-            self.offset_ns = max((reading.offset_ns for reading in told), default=self.samples.offset_ns)
-            max_ns = max(sorted(reading.max_ns for reading in told)[:needed], default=self.offset_ns)
+            reported = [reading for reading in readings if origin_of(reading.era) == origin]
+            self.offset_ns = max((reading.offset_ns for reading in reported), default=self.samples.offset_ns)
+            max_ns = max(sorted(reading.max_ns for reading in reported)[:needed], default=self.offset_ns)
             self.wait_ns = max(0, max_ns - self.offset_ns - _BEHIND_NS)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
-    def follow(self, n: int, life: bytes) -> None:
+    def follow(self, n: int, cluster_tag: bytes) -> None:
         """Switch to the `n` members of a new epoch of this cluster."""
-        self.n = self.told_n = n
-        self._n_by_life = {cluster_tag_of(life): n} if self._has_clock else None
+        self.n = self.reported_n = n
+        self._n_by_cluster = {cluster_tag_of(cluster_tag): n} if self._has_clock else None
         if self._bound is not None:
             self._bound.follow(n)
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
-        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._n_by_life]
-        asking += [self._since_ns, *self.pauses.snapshot(), *sorted(self._lives)]
+        asking = [self._asked_ns, self._failed_polls, self._heard, self._heard_before, self.reported_n, self._n_by_cluster]
+        asking += [self._since_ns, *self.pauses.snapshot(), *sorted(self._cluster_tags)]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

@@ -64,11 +64,11 @@ class QueryCalls:
         self._n = config.n
         self._completes = completes
         self._place = place
-        self._note_life = set_cluster_tag
-        self._patience_ns = config.timeouts.ns("client_retransmit")
-        self._most_sent = limits.client_sessions
-        self._most_operations = limits.operations_per_request
-        self._room = limits.max_datagram_bytes - REPLY_BYTES
+        self._set_cluster_tag = set_cluster_tag
+        self._query_timeout_ns = config.timeouts.ns("client_retransmit")
+        self._max_sent = limits.client_sessions
+        self._max_operations = limits.operations_per_request
+        self._max_bytes = limits.max_datagram_bytes - REPLY_BYTES
         self._result_bytes = 0  # the mean size of a result in the last reply
         self._waiting: list[Call] = []
         self._sent: dict[int, SentQuery] = {}  # by number
@@ -94,35 +94,35 @@ class QueryCalls:
         if self._since_operation > IN_A_ROW:
             self._since_operation = 0
             return False
-        if now_ns < self._resumes_ns or call.deadline_ns < now_ns + 2 * self._patience_ns:
+        if now_ns < self._resumes_ns or call.deadline_ns < now_ns + 2 * self._query_timeout_ns:
             return False
-        if not self._waiting and len(self._sent) < self._most_sent:
+        if not self._waiting and len(self._sent) < self._max_sent:
             self._port.set_timer("queries", 0)
         self._waiting.append(call)
         return True
 
     def _send(self) -> None:
         """Send the waiting calls, up to the limit on outstanding queries."""
-        while self._waiting and len(self._sent) < self._most_sent:
+        while self._waiting and len(self._sent) < self._max_sent:
             calls = without_cancelled(self._next())
             if not calls:
                 continue
             self._number += 1
             query = Query(self._number, tuple([call.operation for call in calls]), self.life)
             if not self._sent:
-                self._port.set_timer("late queries", self._patience_ns)
-            self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._patience_ns)
+                self._port.set_timer("late queries", self._query_timeout_ns)
+            self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._query_timeout_ns)
             self._fanout.send(query)
 
     def _next(self) -> list[Call]:
         """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
-        waiting, room = self._waiting, self._room
+        waiting, free_bytes = self._waiting, self._max_bytes
         if len(waiting) == 1:
             return [waiting.pop()]
-        count, most = 0, max(1, min(self._most_operations, room // (self._result_bytes + RESULT_BYTES)))
-        for call in waiting[:most]:
-            room -= len(call.operation) + RESULT_BYTES
-            if room < 0 and count:
+        count, limit = 0, max(1, min(self._max_operations, free_bytes // (self._result_bytes + RESULT_BYTES)))
+        for call in waiting[:limit]:
+            free_bytes -= len(call.operation) + RESULT_BYTES
+            if free_bytes < 0 and count:
                 break
             count += 1
         self._waiting = waiting[count:]
@@ -135,22 +135,21 @@ class QueryCalls:
             return False
         if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a cluster tag
             return False
-        answers = sent.answers
-        answers[source] = reply
+        replies = sent.answers
+        replies[source] = reply
         leader = reply.view % self._n
-        votes = countOf(answers.values(), reply)
-        if self._completes(votes, answers.get(leader) == reply):
+        votes = countOf(replies.values(), reply)
+        if self._completes(votes, replies.get(leader) == reply):
             self._finish(sent, reply)
-        elif votes < len(answers) and not self._can_complete(answers):
+        elif votes < len(replies) and not self._can_complete(replies):
             self._fail([sent])
         return True
 
-    def _can_complete(self, answers: dict[Address, QueryReply]) -> bool:
+    def _can_complete(self, replies: dict[Address, QueryReply]) -> bool:
         """Whether the replicas that have not replied yet can make one of these replies complete."""
-        missing, all_answers = self._n - len(answers), list(answers.values())
+        missing, all_replies = self._n - len(replies), list(replies.values())
         return any(
-            self._completes(all_answers.count(answer) + missing, answers.get(answer.view % self._n, answer) == answer)
-            for answer in all_answers
+            self._completes(all_replies.count(reply) + missing, replies.get(reply.view % self._n, reply) == reply) for reply in all_replies
         )
 
     def _finish(self, sent: SentQuery, reply: QueryReply) -> None:
@@ -158,7 +157,7 @@ class QueryCalls:
         del self._sent[reply.number]
         self._failures = 0
         if reply.life and not self.life:
-            self._note_life(reply.life)
+            self._set_cluster_tag(reply.life)
         results = reply.results
         answered = [(call, result) for call, result in zip(sent.calls, results, strict=True) if result is not None]
         if self.on_answered is not None:

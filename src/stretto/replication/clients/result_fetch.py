@@ -45,18 +45,16 @@ class ResultFetcher:
     `_repeated`: how many repeated reads are under way. As many go first: at the end of the queue,
     their results would be dropped again.
 
-    Parameters: `patience`, the client's RTO; `again(call)` repeats a call that changed nothing and
+    Parameters: `rto`, the client's RTO; `again(call)` repeats a call that changed nothing and
     whose result no replica has any more; `fail(call, error)` ends a call.
     """
 
-    def __init__(
-        self, port: Port, n: int, patience: Rto, again: Callable[[Call], None], fail: Callable[[Call, StrettoError], None]
-    ) -> None:
+    def __init__(self, port: Port, n: int, rto: Rto, again: Callable[[Call], None], fail: Callable[[Call, StrettoError], None]) -> None:
         self.fetches: dict[bytes, Fetch] = {}
         self.waiting: deque[Fetch] = deque()
         self._port = port
         self._n = n
-        self._patience = patience
+        self._rto = rto
         self._again = again
         self._fail = fail
         self._giver = port.address % n
@@ -101,7 +99,7 @@ class ResultFetcher:
     def _ask(self, fetch: Fetch, source: Address) -> None:
         fetch.source = source
         fetch.attempts += 1
-        fetch.next_tick = self._tick + self._patience.after(fetch.attempts, self._port.random) + fetch.size // BYTES_A_TICK
+        fetch.next_tick = self._tick + self._rto.after(fetch.attempts, self._port.random) + fetch.size // BYTES_A_TICK
         self._port.send(source, GetResult(fetch.reference))
 
     def on_reply(self, source: Address, message: ResultReply) -> None:

@@ -17,7 +17,7 @@ from stretto.replication.messages import Request
 from stretto.replication.rto import BYTES_A_TICK, Rto
 
 _TICKS_PER_RETRANSMIT = 4
-_MAX_PATIENCE = 128
+_MAX_TIMEOUT = 128
 """The longest time between two transmissions of a request, in retransmission intervals. It is also at most half a call's timeout: otherwise
 this call, and every later one, could end without a retransmission."""
 
@@ -25,7 +25,7 @@ this call, and every later one, could end without a retransmission."""
 class Pacing:
     """The timer "tick" of a client, and its retransmission timeout.
 
-    `tick`: the number of ticks so far; `is_ticking`: whether the timer is set; `patience`: the timeout, in ticks.
+    `tick`: the number of ticks so far; `is_ticking`: whether the timer is set; `rto`: the timeout, in ticks.
     """
 
     def __init__(self, port: Port, timeouts: Timeouts) -> None:
@@ -33,8 +33,8 @@ class Pacing:
         self.is_ticking = False
         self._port = port
         self._tick_ns = max(1, timeouts.ns("client_retransmit") // _TICKS_PER_RETRANSMIT)
-        longest = min(_MAX_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
-        self.patience = Rto(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
+        longest = min(_MAX_TIMEOUT * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
+        self.rto = Rto(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
         self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
         self._may_double = 0  # the first tick in which the timeout may double again
         self._departures = port.departures
@@ -43,7 +43,7 @@ class Pacing:
     @property
     def timeout_ns(self) -> int:
         """How long to wait for a reply now."""
-        return self.patience.timeout * self._tick_ns
+        return self.rto.timeout * self._tick_ns
 
     def tick_on(self) -> None:
         """Set the timer, unless it is set."""
@@ -59,9 +59,9 @@ class Pacing:
         if departures is None or departures != self._departures:
             self._departures, self._last_departure = departures, self.tick
         if self._round_trip is not None:
-            self.patience.learn(self._round_trip)
+            self.rto.learn(self._round_trip)
             self._round_trip = None
-            self._may_double = self.tick + self.patience.timeout
+            self._may_double = self.tick + self.rto.timeout
 
     def begin(self, request: Request, calls: Sequence[Call]) -> SentRequest:
         """The record of a request that leaves now."""
@@ -69,13 +69,13 @@ class Pacing:
             self._departures = self._port.departures  # earlier departures do not count for this request
             self.tick_on()
         tick = self.tick
-        return SentRequest(request, calls, tick, tick + self.patience.timeout)
+        return SentRequest(request, calls, tick, tick + self.rto.timeout)
 
-    def on_answer(self, sent: SentRequest) -> None:
+    def on_reply(self, sent: SentRequest) -> None:
         """Learn from the time that a request has taken."""
         if sent.transmissions > 1:
-            if self.tick - sent.repeated > self.patience.timeout // 4:
-                self._double_patience()  # probably an earlier copy was answered: after a loss, the reply comes at once
+            if self.tick - sent.repeated > self.rto.timeout // 4:
+                self._double_rto()  # probably an earlier copy was answered: after a loss, the reply comes at once
         elif self._round_trip is None:
             self._round_trip = self.tick - sent.began
 
@@ -84,16 +84,16 @@ class Pacing:
         if self.tick < sent.next_transmission + sum(map(len, sent.request.operations)) // BYTES_A_TICK:
             return False
         if sent.transmissions > 1:
-            self._double_patience()
+            self._double_rto()
         sent.transmissions += 1
-        sent.next_transmission = self.tick + self.patience.after(sent.transmissions, self._port.random)
+        sent.next_transmission = self.tick + self.rto.after(sent.transmissions, self._port.random)
         return True
 
-    def _double_patience(self) -> None:
+    def _double_rto(self) -> None:
         """Double the timeout, since replies take longer. Requests that were sent together double it only once."""
         if self.tick >= self._may_double:
-            self.patience.double()
-            self._may_double = self.tick + self.patience.timeout
+            self.rto.double()
+            self._may_double = self.tick + self.rto.timeout
 
     def may_have_left(self, sent: SentRequest) -> bool:
         """Whether anything has left the machine since the request was first sent. In the first tick, the host may still hold it."""
@@ -101,4 +101,4 @@ class Pacing:
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
-        return [self.patience.snapshot(), self._round_trip, self._may_double - self.tick]
+        return [self.rto.snapshot(), self._round_trip, self._may_double - self.tick]

@@ -20,18 +20,18 @@ class SeenEpochs:
     def __init__(self) -> None:
         self._epochs: dict[int, int] = {}
 
-    def is_newer(self, membership: Membership, life: int) -> bool:
-        """Whether to follow these members. `life`: the cluster tag that the client knows; 0 for none."""
+    def is_newer(self, membership: Membership, cluster_tag: int) -> bool:
+        """Whether to follow these members. `cluster_tag`: the cluster tag that the client knows; 0 for none."""
         theirs = cluster_tag_of(membership.life)
-        return life in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
+        return cluster_tag in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
 
     def follow(self, membership: Membership) -> None:
         """Record that the client has adopted these members."""
         self._epochs[cluster_tag_of(membership.life)] = membership.epoch
 
-    def end(self, life: int) -> None:
+    def end(self, cluster_tag: int) -> None:
         """Mark this cluster as replaced."""
-        self._epochs[life] = _ALL_EPOCHS
+        self._epochs[cluster_tag] = _ALL_EPOCHS
 
     def copy(self) -> SeenEpochs:
         """An independent copy."""

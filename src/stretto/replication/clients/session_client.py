@@ -109,14 +109,14 @@ class SessionClient(ABC):
         self.followed = SeenEpochs()
         self._quorums = Quorums.of(config.n)
         self._fanout = Fanout(port, config)
-        self._queries = QueryCalls(port, config, self._fanout, self.completes_query, self._place, self._note_life)
+        self._queries = QueryCalls(port, config, self._fanout, self.completes_query, self._place, self._set_cluster_tag)
         self._waiting = CallQueue(self._batching)
         self._overload = OverloadDetector()
         self._idle: list[tuple[int, int]] = []  # session and its last request number; the most recently used is the next to go
         self._sent: dict[int, SentRequest] = {}  # by session; a request that opens one has the key ~nonce, which is negative
         self._opening = 0  # the number of outstanding requests that open a session
         self._next_deadline_ns = _NEVER  # no call ends before this time
-        self._fetcher: ResultFetcher = ResultFetcher(port, config.n, pacing.patience, self._call_again, self._end)
+        self._fetcher: ResultFetcher = ResultFetcher(port, config.n, pacing.rto, self._call_again, self._end)
         self._completed = self.retransmissions = 0
         self._failures: dict[str, int] = {}
         self._ignored: dict[str, int] = {}
@@ -176,7 +176,7 @@ class SessionClient(ABC):
         now_ns = self.port.now_ns
         deadline_ns = now_ns + (self._timeout_ns if timeout_ns is None else timeout_ns)
         call = Call(operation, done, deadline_ns, order, now_ns)
-        if reads and not self._clock.told_n:
+        if reads and not self._clock.reported_n:
             self._clock.ask(self._pacing.timeout_ns)
         if reads and not order and self.may_query() and self._queries.take(call, now_ns):
             return call
@@ -310,7 +310,7 @@ class SessionClient(ABC):
             del self._sent[session]
             self._idle.append((session, request.number))
             self._completed += len(calls)
-            self._pacing.on_answer(sent)
+            self._pacing.on_reply(sent)
             self._batching.note_results(results)
             if len(calls) > 1 or self._waiting.count:
                 self._note_load(sent)
@@ -343,10 +343,10 @@ class SessionClient(ABC):
         else:
             self.call(call.operation, call.done, call.deadline_ns - self.port.now_ns)
 
-    def inherit(self, life: int, followed: SeenEpochs) -> None:
-        """Start from the `life` and `followed` of a node that this one replaces, so that a re-created cluster is still noticed."""
+    def inherit(self, cluster_tag: int, followed: SeenEpochs) -> None:
+        """Start from the `cluster_tag` and `followed` of a node that this one replaces, so that a re-created cluster is still noticed."""
         self.followed = followed.copy()
-        self._note_life(life)
+        self._set_cluster_tag(cluster_tag)
 
     def awaits_time(self) -> bool:
         """Whether replies with the time are due. If the host delays them, timestamps lag."""
@@ -363,7 +363,7 @@ class SessionClient(ABC):
             return
         if session in self._sent:
             self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was re-created
-        self._note_life(cluster_tag_in(session))
+        self._set_cluster_tag(cluster_tag_in(session))
         self._idle.append((session, 0))
 
     # Other members
@@ -412,13 +412,13 @@ class SessionClient(ABC):
         sent.answered = True
         sent.other_cluster |= 1 << source
         if sent.other_cluster.bit_count() > self.n // 2:
-            self._forget_other_life(sent.request.session)
+            self._forget_other_cluster(sent.request.session)
         return None
 
-    def _forget_other_life(self, session: int) -> None:
+    def _forget_other_cluster(self, session: int) -> None:
         """Drop this session, and all idle ones of the same cluster: the cluster was re-created, empty, since they were opened."""
         if self.life == cluster_tag_in(session):
-            self._note_life(0)
+            self._set_cluster_tag(0)
         self._reset(self._sent.pop(session).calls)
         self._idle = [(idle, number) for idle, number in self._idle if not share_cluster_tag(idle, session)]
         for sent in self._sent.values():
@@ -428,18 +428,18 @@ class SessionClient(ABC):
     def forget_views(self) -> None:  # noqa: B027, a hook that not every protocol needs
         """Forget which view the cluster is in."""
 
-    def _note_life(self, life: int) -> None:
+    def _set_cluster_tag(self, cluster_tag: int) -> None:
         """Record the cluster tag.
 
         Calls meant for a previous cluster fail before they reach this one: they may refer to old
         leases or values.
         """
-        former, self.life, self._queries.life = self.life, life, life
-        self._clock.set_cluster_tag(life)
+        previous, self.life, self._queries.life = self.life, cluster_tag, cluster_tag
+        self._clock.set_cluster_tag(cluster_tag)
         for sent in self._sent.values():
-            sent.spans_clusters |= former != life
-        if former not in (0, life):
-            self.followed.end(former)
+            sent.spans_clusters |= previous != cluster_tag
+        if previous not in (0, cluster_tag):
+            self.followed.end(previous)
             self._reset([*self._waiting.take_all(), *self._queries.drop(), *self._fetcher.drop()])
 
     def _reset(self, calls: Iterable[Call]) -> None:

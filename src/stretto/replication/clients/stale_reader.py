@@ -19,7 +19,7 @@ OnStaleReply: TypeAlias = Callable[[StaleReply | ClusterUnavailable], None]
 
 
 class _Read(NamedTuple):
-    question: StaleQuery
+    request: StaleQuery
     on_end: OnStaleReply
     sent_ns: int  # by `Pauses.now_ns`
     deadline_ns: int
@@ -41,11 +41,11 @@ class StaleReader:
         The reply reflects every operation that had completed `max_age_ns` before this call.
         """
         self._number += 1
-        question = StaleQuery(self._number, max_age_ns, operation)
+        request = StaleQuery(self._number, max_age_ns, operation)
         if not self._reads:
             self._port.set_timer("late reads", self._interval_ns)
-        self._reads[self._number] = _Read(question, on_end, self._pauses.now_ns(), self._port.now_ns + timeout_ns)
-        self._port.send(0, question)
+        self._reads[self._number] = _Read(request, on_end, self._pauses.now_ns(), self._port.now_ns + timeout_ns)
+        self._port.send(0, request)
 
     def on_timer(self, name: str) -> None:
         """Retransmit requests, or give up. A repeated request does not restart the observer's wait."""
@@ -55,7 +55,7 @@ class StaleReader:
                 del self._reads[number]
                 read.on_end(ClusterUnavailable("the observer did not reply in time"))
             elif self._pauses.now_ns() - read.sent_ns >= self._interval_ns:
-                self._port.send(0, read.question)
+                self._port.send(0, read.request)
         if self._reads:
             self._port.set_timer("late reads", self._interval_ns)
 
@@ -73,7 +73,7 @@ class StaleReader:
             read.on_end(replace(message, age_ns=age_ns))
 
     def snapshot(self) -> Any:
-        return [read.question for read in self._reads.values()]
+        return [read.request for read in self._reads.values()]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""

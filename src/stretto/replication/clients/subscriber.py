@@ -74,11 +74,11 @@ class Subscriber:
     def _ask(self, also_another: bool = False) -> None:
         self._number += 1
         self._answered = False
-        question = Subscribe(self._number, None if self._doubts else self.after, self.topics)
-        self._asked_after = question.after or 0
+        request = Subscribe(self._number, None if self._doubts else self.after, self.topics)
+        self._asked_after = request.after or 0
         if also_another:
-            self._port.send((self.source + 1 + self._number % (self._n - 1)) % self._n, question)
-        self._port.send(self.source, question)
+            self._port.send((self.source + 1 + self._number % (self._n - 1)) % self._n, request)
+        self._port.send(self.source, request)
         self._port.set_timer("ask", self._interval_ns)
 
     def follow(self, membership: Membership) -> None:

@@ -28,7 +28,7 @@ INTERVAL_NS = 1_000_000_000
 _SOON_NS, _SOON = 20_000_000, 16
 """The interval, in nanoseconds, and the number of the requests of a replica that has just started, or needs the time."""
 
-_PATIENCE = 5
+_GRACE_POLLS = 5
 """The number of requests for which a leader without a fresh time waits for all replicas. After that, f replies do."""
 
 _MAX_WAITING = 1_000
@@ -60,11 +60,11 @@ class ClusterClock(Part):
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
         self._pauses = Pauses(self.port)
-        self._questions = self._asked_ns = 0
+        self._polls = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients that wait for the time, and when they asked
         self._round_trips_ns = {peer: deque[int](maxlen=_REMEMBERED) for peer in group.peers}
         self._unheard: set[Address] = set()  # the replicas that have never replied, and that we may ask once in return
-        self._answered_ns: dict[Address, int] = {}  # by replica: when its last reply came
+        self._replied_ns: dict[Address, int] = {}  # by replica: when its last reply came
         self.handlers = {GetTime: self.on_get_time, TimeReply: self.on_time_reply}
         self.timers = {"clock": self.on_timer}
 
@@ -85,7 +85,7 @@ class ClusterClock(Part):
         """A leader takes the time over in each view. A follower without a fresh time gets it from the leader."""
         self.stamps.note_log(self.state.time_ns)
         if self.port.wall_ns is not None and self._is_stale():
-            self._questions = 0
+            self._polls = 0
             self.on_timer()
         elif self.port.wall_ns is not None and self.group.is_leader:
             self.on_timer()
@@ -104,18 +104,18 @@ class ClusterClock(Part):
         """Ask the others for the time at once if this machine may have been paused."""
         if self._pauses.notice():
             self.keeper.doubt(self.port.boot_ns)
-            self._questions = 0
+            self._polls = 0
             self.port.set_timer("clock", 0)
 
     def on_timer(self) -> None:
         """Ask all others for their clocks."""
         self._notice_pause()
-        self._questions += 1
+        self._polls += 1
         self._asked_ns = self.port.boot_ns
-        interval_ns = INTERVAL_NS if self._questions > _SOON else _SOON_NS
+        interval_ns = INTERVAL_NS if self._polls > _SOON else _SOON_NS
         self.port.set_timer("clock", interval_ns - self.port.random.randrange(interval_ns // 4))
         self._update()
-        self._unheard = set(self.group.peers) - set(self._answered_ns)
+        self._unheard = set(self.group.peers) - set(self._replied_ns)
         self.group.send_to_peers(GetTime(self.port.boot_ns))
 
     def _update(self) -> None:
@@ -124,13 +124,13 @@ class ClusterClock(Part):
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         log_times_ns = self.state.time_ns - LEAD_NS, self.state.time_ns  # or each leader could add one lead
-        if not self._ends_epoch() and not self.keeper.update(now_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE):
+        if not self._ends_epoch() and not self.keeper.update(now_ns, log_times_ns, waits_for_all=self._polls <= _GRACE_POLLS):
             self.shared.want_view("the leader has lost the cluster's time")
         self.keeper.note_sharing(now_ns)
         self.stamps.forget_limit()
         if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
-                self._tell(client, sent_ns)
+                self._send_time(client, sent_ns)
             self._waiting.clear()
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
@@ -138,7 +138,7 @@ class ClusterClock(Part):
         if self.port.wall_ns is None:
             return
         self._notice_pause()
-        self._tell(source, message.sent_ns)
+        self._send_time(source, message.sent_ns)
         if source in self._round_trips_ns:
             follows = source == self.group.leader and self.group.is_in_view  # else both might ask for ever
             if source in self._unheard or (follows and (self._is_stale() or self.keeper.lacks_views_time)):
@@ -152,7 +152,7 @@ class ClusterClock(Part):
     def _ask_now(self) -> None:
         """Ask the others, unless we just have. A quiescent replica postpones the timer."""
         if self.port.boot_ns - self._asked_ns >= _SOON_NS:
-            self._questions = 0 if self._questions > _SOON else self._questions
+            self._polls = 0 if self._polls > _SOON else self._polls
             self.on_timer()
 
     def _ask_soon(self) -> None:
@@ -160,10 +160,10 @@ class ClusterClock(Part):
         if self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)
 
-    def _tell(self, asker: Address, sent_ns: int) -> None:
+    def _send_time(self, asker: Address, sent_ns: int) -> None:
         now_ns, group, keeper = self.port.boot_ns, self.group, self.keeper
         keeper.steer(now_ns)
-        answer = TimeReply(
+        reply = TimeReply(
             sent_ns,
             wall_ns=min(self.port.wall_ns or 0, LATEST_NS),
             cluster_ns=0 if keeper.offset_ns is None else now_ns + keeper.offset_ns,
@@ -180,7 +180,7 @@ class ClusterClock(Part):
             was_shared=keeper.was_shared(now_ns),
             has_backlog=self._has_backlog(),
         )
-        self.port.send(asker, answer)
+        self.port.send(asker, reply)
 
     def _has_backlog(self) -> bool:
         """Whether requests wait at a leader that is in service, and not for disk space."""
@@ -192,10 +192,10 @@ class ClusterClock(Part):
         now_ns = self.port.boot_ns
         self.samples.add(source, message.sent_ns, message.wall_ns, now_ns)
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
-        if self._is_stale() and now_ns - max(self._answered_ns.values(), default=now_ns) > FRESH_NS - INTERVAL_NS:
-            self._questions = 0  # a long operation or a partition has ended, so the others may answer soon too
+        if self._is_stale() and now_ns - max(self._replied_ns.values(), default=now_ns) > FRESH_NS - INTERVAL_NS:
+            self._polls = 0  # a long operation or a partition has ended, so the others may answer soon too
             self.port.set_timer("clock", _SOON_NS)
-        self._answered_ns[source] = now_ns
+        self._replied_ns[source] = now_ns
         self._unheard.discard(source)
         was_stale = self._is_stale()
         was_kept = self.keeper.quality(now_ns) is TimeQuality.KEPT
@@ -241,7 +241,7 @@ class ClusterClock(Part):
         - `time_ahead_s`: how far the cluster's time is ahead of the median; None if we have no fresh time;
         - `round_trips_ms`: the median and p99 of the time until each other replica answered.
         """
-        silent = {peer for peer, answered_ns in self._answered_ns.items() if self._asked_ns - answered_ns > LONGEST_ROUND_TRIP_NS}
+        silent = {peer for peer, answered_ns in self._replied_ns.items() if self._asked_ns - answered_ns > LONGEST_ROUND_TRIP_NS}
         heard = {member: offset_ns for member, offset_ns in self.samples.offsets_ns().items() if member not in silent}
         offsets_ns, median_ns = heard if len(heard) >= self.group.quorums.majority else {}, self.samples.offset_ns
         own_ns = None if not self.samples.known or self._is_stale() else self.keeper.offset_ns
@@ -260,7 +260,7 @@ class ClusterClock(Part):
             *self.stamps.snapshot(),
             sorted(self._unheard),
             self._pauses.snapshot(),
-            self._questions,
+            self._polls,
             self._asked_ns,
             sorted(self._waiting.items()),
         ]

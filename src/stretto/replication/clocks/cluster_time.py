@@ -51,7 +51,7 @@ _ORIGINS = 1 << 30
 _NEVER = 1 << 63
 
 
-def _least_ns(offset_ns: int, age_ns: int) -> int:
+def _lower_bound_ns(offset_ns: int, age_ns: int) -> int:
     """The least that a time can be, give or take `_LAG_NS`, after `age_ns` of steering and of as much drift between two machines."""
     return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING
 
@@ -61,10 +61,10 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
 
     A time counts only if it is further ahead of the youngest than steering and drift explain. Clients may have heard only the youngest.
     """
-    least_age_ns, youngest_ns = min(times)
-    stale_ns = max(0, least_age_ns - FRESH_NS)  # none of them has steered for this long
-    ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
-    return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
+    min_age_ns, youngest_ns = min(times)
+    stale_ns = max(0, min_age_ns - FRESH_NS)  # none of them has steered for this long
+    ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - min_age_ns) // STEERING]
+    return max(_lower_bound_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
 
 
 class _Poll(NamedTuple):
@@ -115,7 +115,7 @@ class Timekeeper:
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # replies to earlier requests do not count
         self._readings = {peer: Reading() for peer in group.peers}
-        self._answers: dict[Address, TimeReply] = {}  # the last that counted
+        self._replies: dict[Address, TimeReply] = {}  # the last that counted
 
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
@@ -134,7 +134,7 @@ class Timekeeper:
 
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
-        return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f
+        return sum(self._has_our_time(peer, now_ns) for peer in self._replies) >= self._group.quorums.f
 
     def was_shared(self, now_ns: int) -> bool:
         """Whether f others had our time lately. A leader's time is fresh as soon as it has heard them, which proves less."""
@@ -144,7 +144,7 @@ class Timekeeper:
         """Whether a replica has recently reported a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
         reading = self._readings[peer]
         since_ns = now_ns - reading.asked_ns
-        is_fresh = max(since_ns, self._answers[peer].age_ns) <= FRESH_NS
+        is_fresh = max(since_ns, self._replies[peer].age_ns) <= FRESH_NS
         is_close = self.offset_ns is not None and reading.max_ns + since_ns // STEERING >= self.offset_ns - _LAG_NS
         return is_fresh and is_close and origin_of(reading.era) == origin_of(self.era)
 
@@ -155,8 +155,8 @@ class Timekeeper:
             return False
         if member == self._group.index:
             return True
-        answer, reading = self._answers.get(member), self._readings[member]
-        return answer is not None and answer.age_ns + now_ns - reading.asked_ns <= FRESH_NS and self._has_our_time(member, now_ns)
+        reply, reading = self._replies.get(member), self._readings[member]
+        return reply is not None and reply.age_ns + now_ns - reading.asked_ns <= FRESH_NS and self._has_our_time(member, now_ns)
 
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""
@@ -174,7 +174,7 @@ class Timekeeper:
         if self.offset_ns is None:
             return None
         offset_ns, confirmed_ns = self._shared or (self.offset_ns, self._confirmed_ns)
-        return min(self.offset_ns, _least_ns(offset_ns, now_ns - confirmed_ns))
+        return min(self.offset_ns, _lower_bound_ns(offset_ns, now_ns - confirmed_ns))
 
     def note_sharing(self, now_ns: int) -> None:
         """Remember our time if it is fresh and shared."""
@@ -199,10 +199,10 @@ class Timekeeper:
         reading = self._readings[source]
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
-        self._answers[source] = message
+        self._replies[source] = message
         if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.is_in_view and self._was_in_view(source):
             is_another = self._is_another(reading.era)
-            if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
+            if self.offset_ns is None or is_another or reading.offset_ns >= _lower_bound_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
                 self.view = self._group.view
                 self.slack_ns = max(0, reading.max_ns - reading.offset_ns - _LAG_NS)
@@ -272,7 +272,7 @@ class Timekeeper:
 
     def _was_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
-        return self._answers[peer].view == self._group.view
+        return self._replies[peer].view == self._group.view
 
     def steer(self, now_ns: int) -> None:
         """Apply the steering that is due, if we keep the time. The next receiver can then bound its error by the reply's age."""
@@ -281,12 +281,12 @@ class Timekeeper:
 
     def _latest_times(self, heard: dict[Address, Reading], now_ns: int) -> tuple[Era, list[tuple[int, int]]]:
         """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin."""
-        answers = [(reading, self._answers[peer]) for peer, reading in heard.items()]
-        told = [(each.era, answer.age_ns + now_ns - each.asked_ns, each.offset_ns) for each, answer in answers if answer.cluster_ns]
+        replies = [(reading, self._replies[peer]) for peer, reading in heard.items()]
+        reported = [(each.era, reply.age_ns + now_ns - each.asked_ns, each.offset_ns) for each, reply in replies if reply.cluster_ns]
         if self.offset_ns is not None:
-            told.append((self.era, self.age_ns(now_ns), self.offset_ns))
-        latest = max((era for era, _, _ in told), default=())
-        return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
+            reported.append((self.era, self.age_ns(now_ns), self.offset_ns))
+        latest = max((era for era, _, _ in reported), default=())
+        return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in reported if origin_of(era) == origin_of(latest)]
 
     def _may_have_been_left(self, poll: _Poll, now_ns: int) -> bool:
         """Whether the others may have gone on with a lower time, and the replicas that knew of it have restarted.
@@ -294,9 +294,9 @@ class Timekeeper:
         They cannot if a majority has a time. One that a majority had lately counts too, or one slow clock would set it back; only such a
         takeover in the last seconds can have left it. Views tell less: an epoch's first has no merge, and most do not change the time.
         """
-        answers = [self._answers[peer] for peer in poll.heard]
-        having = sum(answer.cluster_ns > 0 for answer in answers) + (self.offset_ns is not None)
-        return having < self._group.quorums.majority and not (self.was_shared(now_ns) or any(answer.was_shared for answer in answers))
+        replies = [self._replies[peer] for peer in poll.heard]
+        having = sum(reply.cluster_ns > 0 for reply in replies) + (self.offset_ns is not None)
+        return having < self._group.quorums.majority and not (self.was_shared(now_ns) or any(reply.was_shared for reply in replies))
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
@@ -318,17 +318,16 @@ class Timekeeper:
 
     def _followed_until_ns(self, now_ns: int) -> int:
         """The last moment at which we know that f others had our time fresh."""
-        answers = ((self._readings[peer], answer) for peer, answer in self._answers.items() if origin_of(answer.era) == origin_of(self.era))
-        ends_ns = sorted((reading.asked_ns - answer.age_ns + FRESH_NS for reading, answer in answers), reverse=True)
+        replies = ((self._readings[peer], reply) for peer, reply in self._replies.items() if origin_of(reply.era) == origin_of(self.era))
+        ends_ns = sorted((reading.asked_ns - reply.age_ns + FRESH_NS for reading, reply in replies), reverse=True)
         f = self._group.quorums.f
         return min(now_ns, *ends_ns[:f], -_NEVER if len(ends_ns) < f else now_ns)
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
-        answers = [
-            [peer, answer.cluster_ns > 0, answer.quality, answer.age_ns, answer.was_shared]
-            for peer, answer in sorted(self._answers.items())
+        replies = [
+            [peer, reply.cluster_ns > 0, reply.quality, reply.age_ns, reply.was_shared] for peer, reply in sorted(self._replies.items())
         ]
         own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared]
-        return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, answers]
+        return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, replies]

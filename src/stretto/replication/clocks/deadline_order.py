@@ -138,7 +138,7 @@ class Deadlines(Part):
         self._due_ns = 0
         self._take = shared.pending.accept
         self._on_late = on_late
-        self._most = shared.config.limits.max_pending_requests
+        self._max_held = shared.config.limits.max_pending_requests
         self.handlers = {DatedRequest: self.on_dated_request}
         self.timers = {"deadline": self.on_deadline, "release": self.release}
 
@@ -152,26 +152,26 @@ class Deadlines(Part):
         if source != request.client:
             return self.group.ignore("request that names another client")
         if message.asks:
-            self._tell_delay(source, message.sent_ns, time_ns, deadline_ns)
+            self._send_delay(source, message.sent_ns, time_ns, deadline_ns)
         if self.released[-1].deadline_ns - time_ns > _MAX_HELD_NS:
             self.released.append(_NOTHING)  # our time was ahead, and has gone back: not all are late until it is there again
         self._last_dated_ns = self.port.now_ns
         self._arrivals += 1
         new = _Held(deadline_ns, request.session, request.number, self._arrivals, request)
-        if new > self.released[-1] and deadline_ns - time_ns <= _MAX_HELD_NS and len(self.held) < self._most:
+        if new > self.released[-1] and deadline_ns - time_ns <= _MAX_HELD_NS and len(self.held) < self._max_held:
             heappush(self.held, new)
             if self.held[0] is new:
                 self._wait(time_ns)
         elif self.state.sessions.lacks(request):
             self.late += 1
-            position = self._place_of(new)
+            position = self._position_of(new)
             self._take(request)
             self._on_late(position)
         else:
             self._take(request)
         return None
 
-    def _tell_delay(self, client: Address, sent_ns: int, time_ns: int, deadline_ns: int) -> None:
+    def _send_delay(self, client: Address, sent_ns: int, time_ns: int, deadline_ns: int) -> None:
         self.port.send(client, Delay(time_ns - sent_ns, sent_ns))
         bound_ns, holding_ns = deadline_ns - sent_ns, deadline_ns - time_ns
         excess_ns = bound_ns if bound_ns > _MAX_HELD_NS else holding_ns - 5 * self.samples.message_ns // 4
@@ -192,7 +192,7 @@ class Deadlines(Part):
         """
         return self._excess_ns <= 0
 
-    def _place_of(self, late: _Held) -> int:
+    def _position_of(self, late: _Held) -> int:
         """The first position of our log that has a request with a later deadline; the next one if there is none."""
         later = {identity(held.request) for held in takewhile(late.__lt__, reversed(self.released))}
         log = self.state.log
@@ -239,4 +239,4 @@ class Deadlines(Part):
         ]
 
     def check_invariants(self) -> None:
-        assert len(self.held) <= self._most
+        assert len(self.held) <= self._max_held

@@ -40,13 +40,13 @@ class Reading:
         self._slow_since_ns = -_NEVER  # when the last reply came that was slower than expected
         self._slow_ns = 0  # the round trip of that reply; 0 after a prompt one
 
-    def take(self, answer: TimeReply, now_ns: int) -> bool:
+    def take(self, reply: TimeReply, now_ns: int) -> bool:
         """Take a reply's time, or its wall clock if it has none. Returns whether it counts.
 
         A slow reply may have waited while this process stood still. It counts only if its request
         soon followed another reply that was about as slow.
         """
-        sent_ns, told_ns = answer.sent_ns, answer.cluster_ns or answer.wall_ns
+        sent_ns, reported_ns = reply.sent_ns, reply.cluster_ns or reply.wall_ns
         if not self.asked_ns <= sent_ns <= now_ns:
             return False
         round_trip_ns = now_ns - sent_ns
@@ -57,7 +57,7 @@ class Reading:
         elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
-        self.offset_ns, self.max_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
+        self.offset_ns, self.max_ns, self.asked_ns, self.era = reported_ns - now_ns, reported_ns - sent_ns, sent_ns, reply.era
         return True
 
     def snapshot(self) -> list[Any]:

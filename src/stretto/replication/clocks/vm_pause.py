@@ -37,8 +37,8 @@ class Pauses:
         """Return True once for each step."""
         if not self.has_stepped():
             return False
-        former_ns, self.offset_ns = self.offset_ns, self._read_offset_ns()
-        self._paused_ns += max(0, self.offset_ns - former_ns)
+        previous_ns, self.offset_ns = self.offset_ns, self._read_offset_ns()
+        self._paused_ns += max(0, self.offset_ns - previous_ns)
         self._noticed_ns = self._port.boot_ns + self._paused_ns
         return True
 

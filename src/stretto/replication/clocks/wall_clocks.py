@@ -49,10 +49,10 @@ class ClockSamples:
             self._round_trips = min(self._round_trips + 1, _AVERAGED)
             self.message_ns += (round_trip_ns // 2 - self.message_ns) // self._round_trips
         error_ns, offset_ns = round_trip_ns // 2, wall_ns - (sent_ns + now_ns) // 2
-        former_error_ns, former_ns, taken_ns = self._samples.get(replica, (_NEVER, 0, now_ns))
-        former_error_ns += (now_ns - taken_ns) // _DRIFT
-        was_set = abs(offset_ns - former_ns) > error_ns + former_error_ns + 1
-        if error_ns <= former_error_ns or was_set:
+        previous_error_ns, previous_ns, taken_ns = self._samples.get(replica, (_NEVER, 0, now_ns))
+        previous_error_ns += (now_ns - taken_ns) // _DRIFT
+        was_set = abs(offset_ns - previous_ns) > error_ns + previous_error_ns + 1
+        if error_ns <= previous_error_ns or was_set:
             self._samples[replica] = (error_ns, offset_ns, now_ns)
             self.offset_ns = self._median_ns(now_ns)
 

@@ -30,7 +30,7 @@ ones: an overloaded leader is late with every request, and must not get each twi
 _REQUEST_BYTES = 48
 """The most bytes that an encoded request has besides its operations."""
 
-DEAF_AFTER = 10
+UNREACHABLE_AFTER = 10
 """The number of forwarded requests, with none from a client in between, after which the leader considers itself unreachable."""
 
 
@@ -93,10 +93,10 @@ class Forwarding(Part):
 
     def _chunk_of(self, requests: list[Request]) -> list[Request]:
         """The first requests, as many as fit a datagram; at least one."""
-        room = self._max_bytes
+        free_bytes = self._max_bytes
         for count, request in enumerate(requests):
-            room -= sum(map(len, request.operations)) + _REQUEST_BYTES
-            if count and room < 0:
+            free_bytes -= sum(map(len, request.operations)) + _REQUEST_BYTES
+            if count and free_bytes < 0:
                 return requests[:count]
         return requests
 
@@ -112,7 +112,7 @@ class Forwarding(Part):
                 self.pending.accept(request)
         count += log.last - first
         self.relayed = Relayed(count, since_ns, log.last) if count else None
-        if count >= DEAF_AFTER and now_ns - since_ns >= self._timeout_ns:
+        if count >= UNREACHABLE_AFTER and now_ns - since_ns >= self._timeout_ns:
             self.shared.want_view("the leader hears no client", leader=source)
 
     # Introspection

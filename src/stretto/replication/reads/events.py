@@ -189,7 +189,7 @@ class Events(Part):
         latest = {topic: position for position, made in events for _, topic, _ in made}
         self._latest |= latest
         for subscriber in self.subscribers.of_topics(latest) if self.subscribers else ():
-            if self._tell(subscriber, self.subscribers[subscriber]):
+            if self._send_events(subscriber, self.subscribers[subscriber]):
                 self.subscribers.discard(subscriber)
         if self._bytes > _KEPT_BYTES:
             self._drop_oldest()
@@ -230,7 +230,7 @@ class Events(Part):
         after = self.state.committed if message.after is None else message.after
         if after < self.start:
             return self._reply(subscriber, message, None)
-        if not self._tell(subscriber, replace(message, after=after)):
+        if not self._send_events(subscriber, replace(message, after=after)):
             last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
             self._add_subscriber(subscriber, replace(message, after=last))
             if self._cut_off_ns() < self._timeout_ns:
@@ -255,7 +255,7 @@ class Events(Part):
         self._unwanted = None
         self._hasten_if_wanted()
 
-    def _tell(self, subscriber: Stream, wanted: Subscribe) -> bool:
+    def _send_events(self, subscriber: Stream, wanted: Subscribe) -> bool:
         """Send a subscriber the events that it wants. Returns whether there are any; then it has to ask for the next."""
         assert wanted.after is not None
         if wanted.topics and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
@@ -263,8 +263,8 @@ class Events(Part):
         topics = set(wanted.topics)
         found: list[tuple[int, MadeEvents]] = []
         size, last = 0, self.state.committed
-        for place in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
-            position, events = self.history[place]
+        for index in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
+            position, events = self.history[index]
             chosen = tuple(event for event in events if not topics or event[1] in topics)
             if chosen:
                 found.append((position, chosen))

@@ -47,7 +47,7 @@ class Queries(Part):
         self.answered = 0
         self.answering: Sequence[bytes] = ()
         self._query: Callable[[bytes], bytes | None] = getattr(shared.state.machine, "query", _needs_log)
-        self._room = shared.config.limits.max_datagram_bytes - REPLY_BYTES
+        self._max_bytes = shared.config.limits.max_datagram_bytes - REPLY_BYTES
         self.handlers = {Query: self.on_query}
 
     def on_query(self, source: Address, message: Query) -> None:
@@ -72,13 +72,13 @@ class Queries(Part):
         self.port.send(source, QueryReply(self.group.view, message.number, log.last, log.last_hash, results, 0 if message.life else life))
 
     def _results(self, operations: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        room, query = self._room, self._query
+        free_bytes, query = self._max_bytes, self._query
         results: list[bytes | None] = []
         for operation in operations:
             result = query(operation)
             if result is not None:
-                room -= len(result) + RESULT_BYTES
-            results.append(result if room >= 0 else None)
+                free_bytes -= len(result) + RESULT_BYTES
+            results.append(result if free_bytes >= 0 else None)
         return tuple(results)
 
     def metrics(self) -> dict[str, Any]:

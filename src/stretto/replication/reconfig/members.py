@@ -64,7 +64,7 @@ _LATE_NS = 10 * JOIN_INTERVAL_NS
 _ALIVE_NS = 5_000_000_000
 """The age up to which a new member's server nonce counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
 
-_MAX_TOLD = 1_024
+_MAX_NOTIFIED = 1_024
 """The number of clients that are notified of the next epoch at once, the most recent first.
 
 The others are notified when they call again.
@@ -146,9 +146,9 @@ class Reconfiguration(Part):
             return
         if self.group.successor is not None:
             self.group.redirect(source)
-        late = [place for place in self.joining if not self._is_joining(place)]
-        for place in late:
-            del self.joining[place]
+        late = [host_port for host_port in self.joining if not self._is_joining(host_port)]
+        for host_port in late:
+            del self.joining[host_port]
         lacking = self._lacking_after(message.position)
         is_close = sum(lacking) <= min(_CLOSE_BYTES, _CLOSE_CHUNKS * self._config.limits.max_transfer_bytes)
         self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close, self._alive_ns(message))
@@ -162,12 +162,12 @@ class Reconfiguration(Part):
 
         A restarted process at the same address has to prove that again.
         """
-        former = self.joining.get(message.place)
-        if former is None or former.join.incarnation != message.incarnation:
+        previous = self.joining.get(message.place)
+        if previous is None or previous.join.incarnation != message.incarnation:
             self._server_nonces.revoke(message.place)
             return None
         made_ns = self._server_nonces.take(message.place, message.server_nonce)
-        return former.alive_ns if made_ns is None else made_ns
+        return previous.alive_ns if made_ns is None else made_ns
 
     def _lacking_after(self, position: int) -> tuple[int, int]:
         """The bytes of the log, and of a checkpoint before it, that a process with the log up to this position has to fetch."""
@@ -208,11 +208,11 @@ class Reconfiguration(Part):
     def _propose(self, epoch: int, wanted: tuple[HostPort, ...]) -> tuple[str, int | None]:
         if reason := self._why_not(epoch, wanted):
             return reason, None
-        new = [self.joining[place] for place in wanted if place not in self._config.places]
+        new = [self.joining[host_port] for host_port in wanted if host_port not in self._config.places]
         progress = sum(process.join.fetched_bytes - process.log_bytes for process in new)
         if behind := [process for process in new if not self._is_ready(process)]:
             return f"new members are still fetching the state: {', '.join(map(str, behind))}", progress
-        staying = [member for member, place in enumerate(self._config.places) if place in wanted]
+        staying = [member for member, host_port in enumerate(self._config.places) if host_port in wanted]
         if not self._clock.is_with(staying, min(sum(map(self._is_heard, staying)), len(wanted) // 2 + 1)):
             return "members that stay do not have the cluster's time yet", progress
         configuration = msgspec.structs.replace(self.state.configuration, membership=self._membership(wanted))
@@ -228,7 +228,7 @@ class Reconfiguration(Part):
             return f"the protocol {self._config.protocol} has sequencers, which know the replicas from the file: its members cannot change"
         if n % 2 == 0:
             return f"{n} is an even number of members; use an odd number (2f+1 to survive f failures)"
-        staying = [place for place in wanted if place in self._config.places]
+        staying = [host_port for host_port in wanted if host_port in self._config.places]
         needed = needed_to_stay(group.n, n)
         if len(staying) < needed:
             return f"{len(staying)} of these are members now; at least {needed} must stay, so change the others one after the other"
@@ -238,20 +238,20 @@ class Reconfiguration(Part):
                 f"{own} acts as the leader, but cannot reach a majority: start the other members, or fix the network. It may have the"
                 " only copy of acknowledged calls, so stop it only if stretto status shows a majority that serves under another leader"
             )
-        absent = [_text(place) for place in wanted if place not in self._config.places and not self._is_joining(place)]
+        absent = [_text(host_port) for host_port in wanted if host_port not in self._config.places and not self._is_joining(host_port)]
         if absent:
             return (
                 f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT."
                 " If it is running, it contacts other members: restart it with the current file, and without data from before a restore"
             )
-        in_memory = [_text(place) for place in wanted if place not in staying and self.joining[place].join.is_in_memory]
+        in_memory = [_text(host_port) for host_port in wanted if host_port not in staying and self.joining[host_port].join.is_in_memory]
         if in_memory and self._config.durability == "disk":
             return (
                 f'the leader has durability "disk", but not {", ".join(in_memory)}: a power cut could lose acknowledged calls. Start new'
                 ' members with "disk" and --data'
             )
         needed = needed_to_end(group.n, n)
-        silent = [place for place in staying if not self._is_heard(self._config.places.index(place))]
+        silent = [host_port for host_port in staying if not self._is_heard(self._config.places.index(host_port))]
         if len(staying) - len(silent) < needed:
             who = ", ".join(map(_text, silent))
             return f"{needed} of the members that stay must have the state, but {who} does not respond: start it, or replace it first"
@@ -260,16 +260,19 @@ class Reconfiguration(Part):
     def _is_heard(self, member: Address) -> bool:
         return member == self.group.index or self._heard_since(member, self.port.now_ns - _LATE_NS)
 
-    def _is_joining(self, place: HostPort) -> bool:
-        return place in self.joining and self.port.now_ns - self.joining[place].heard_ns <= _LATE_NS
+    def _is_joining(self, host_port: HostPort) -> bool:
+        return host_port in self.joining and self.port.now_ns - self.joining[host_port].heard_ns <= _LATE_NS
 
     def _is_ready(self, process: Joining) -> bool:
         return process.is_close and process.alive_ns is not None and self.port.now_ns - process.alive_ns <= _ALIVE_NS
 
     def _membership(self, wanted: tuple[HostPort, ...]) -> Membership:
-        group, places = self.group, self._config.places
-        known = [group.incarnations[places.index(place)] if place in places else self.joining[place].join.incarnation for place in wanted]
-        leader = next((place for place in (places[group.index], *places) if place in wanted), wanted[0])
+        group, host_ports = self.group, self._config.places
+        known = [
+            group.incarnations[host_ports.index(host_port)] if host_port in host_ports else self.joining[host_port].join.incarnation
+            for host_port in wanted
+        ]
+        leader = next((host_port for host_port in (host_ports[group.index], *host_ports) if host_port in wanted), wanted[0])
         cluster = self._config.cluster_digest()
         epoch = self._config.epoch.next_number if isinstance(self._config.epoch, BootstrapEpoch) else group.epoch + 1
         return Membership(epoch, cluster, group.life, wanted, tuple(known), wanted.index(leader), 0, b"")
@@ -298,7 +301,7 @@ class Reconfiguration(Part):
         calling = {request.client: None for request in self.pending} | dict.fromkeys(self._subscribers)
         calling |= {process.source: None for process in self.joining.values()}
         records = sorted(self.state.sessions.records.values(), key=lambda record: -record.position)
-        calling |= {record.opening.client: None for record in records[:_MAX_TOLD]}
+        calling |= {record.opening.client: None for record in records[:_MAX_NOTIFIED]}
         for client in calling:
             self.group.redirect(client)
         self.port.succeed(successor)
@@ -326,7 +329,7 @@ class Reconfiguration(Part):
             "is_ending": self._has_committed_change() and not has_ended,
             "is_recreating": self._config.is_recreating,
             "places": list(map(_text, self._config.places)),
-            "joining": [_text(place) for place in self.joining if self._is_joining(place)],
+            "joining": [_text(host_port) for host_port in self.joining if self._is_joining(host_port)],
         }
 
     def _has_committed_change(self) -> bool:
@@ -337,9 +340,12 @@ class Reconfiguration(Part):
         return self.group.successor is not None or bool(last and last.membership and last.membership.epoch > self.group.epoch)
 
     def snapshot(self) -> Any:
-        joining = [(place, each.join.incarnation, self._is_ready(each), self._is_joining(place)) for place, each in self.joining.items()]
+        joining = [
+            (host_port, each.join.incarnation, self._is_ready(each), self._is_joining(host_port))
+            for host_port, each in self.joining.items()
+        ]
         return [joining, self._server_nonces.snapshot()]
 
 
-def _text(place: HostPort) -> str:
-    return f"{place[0]}:{place[1]}"
+def _text(host_port: HostPort) -> str:
+    return f"{host_port[0]}:{host_port[1]}"

@@ -66,7 +66,7 @@ from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.state import ReplicatedState
 
-_PATIENCE = 5
+_CHUNK_TIMEOUT = 5
 """The longest wait for a chunk of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then the observer asks another replica."""
 
 _CHUNK_BYTES = 262_144
@@ -114,11 +114,11 @@ class Observer:
         self.state.checkpoints.clock = lambda: port.now_ns
         self.fresh_ns: int | None = None
         self.pauses = Pauses(port)
-        self._life = b""
+        self._cluster_id = b""
         self._incarnation = new_incarnation(FIRST, b"", port.random.getrandbits(RANDOM_BITS) if name is None else name % 2**RANDOM_BITS)
         self._port = port
         self._n = config.n
-        self._place = place
+        self._host_port = place
         self._is_in_memory = config.durability == "memory"
         self._on_joined: Callable[[Membership, int], None] | None = on_joined
         self._server_nonces: dict[Address, bytes] = {}  # by replica, for the next Join
@@ -147,7 +147,7 @@ class Observer:
     def _ask(self) -> None:
         log = self.state.log
         self._silent = 0
-        self._port.send(self._source, self._next or Follow(self._life, log.last, log.last_hash))
+        self._port.send(self._source, self._next or Follow(self._cluster_id, log.last, log.last_hash))
 
     def on_timer(self, name: str) -> None:
         """Give a timer to its part."""
@@ -157,7 +157,7 @@ class Observer:
         """Ask another replica if this one is silent: it may be down, or behind, or there is nothing new."""
         self._say_join()
         self._silent += 1
-        if self._silent > (_PATIENCE if self._next is not None else 1):
+        if self._silent > (_CHUNK_TIMEOUT if self._next is not None else 1):
             self._source = (self._source + 1) % self._n
             if self._next is not None:  # a cluster that was re-created sends no chunk; a Follow without a cluster ID makes it send its own
                 self._port.send(self._source, Follow(b"", self.state.log.last, self.state.log.last_hash))
@@ -165,23 +165,23 @@ class Observer:
         now_ns = self.pauses.now_ns()
         if self._mark is not None and now_ns - self._mark.made_ns > self._mark_lasts_ns:
             self._mark = None  # its session was dropped
-        if self._life and (self.fresh_ns is None or now_ns - self.fresh_ns >= _MARK_INTERVAL_NS):
+        if self._cluster_id and (self.fresh_ns is None or now_ns - self.fresh_ns >= _MARK_INTERVAL_NS):
             self.refresh()
 
     def _say_join(self) -> None:
         if self._on_joined is not None:
             state = self.state
             fetched_bytes = state.checkpoints.size if state.arrival is None else state.arrival.size
-            told = self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory
+            reported = self._host_port, self._incarnation, state.committed, fetched_bytes, self._is_in_memory
             for replica in range(self._n):
-                self._port.send(replica, Join(*told, self._server_nonces.get(replica, b"")))
+                self._port.send(replica, Join(*reported, self._server_nonces.get(replica, b"")))
             self._port.set_timer("join", JOIN_INTERVAL_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take committed entries and checkpoints, until this process is a member and its replica owns the state."""
         if source >= self._n or self._on_joined is None:
             return
-        if isinstance(message, Entries | CheckpointChunk) and message.life != self._life:
+        if isinstance(message, Entries | CheckpointChunk) and message.life != self._cluster_id:
             return
         if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
             self._append(message.entries)
@@ -194,10 +194,10 @@ class Observer:
             self._server_nonces[source] = message.server_nonce
         elif type(message) is Origin and message.position == self.state.log.last and message.hash == self.state.log.last_hash:
             self._begin(message.life)
-        elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
+        elif type(message) is NewEpoch and self._cluster_id in (b"", message.membership.life):
             self._port.succeed(message.membership)
         if self.state.has_batch:
-            self._tell(self.state.take_news())
+            self._process_batch(self.state.take_news())
         self._look_for_mark()
 
     def _stop(self, reason: str) -> None:
@@ -205,45 +205,45 @@ class Observer:
         self.reads.end()
         self._port.stop(reason)
 
-    def _tell(self, news: CommitBatch) -> None:
+    def _process_batch(self, batch: CommitBatch) -> None:
         """Process the commit batch."""
-        if news.newer_version:  # the entries after the upgrade were executed without it
-            return self._stop(f"version {news.newer_version} of the service is active; update the code here")
-        if self.state.membership is not None and (news.configured or news.installed):
+        if batch.newer_version:  # the entries after the upgrade were executed without it
+            return self._stop(f"version {batch.newer_version} of the service is active; update the code here")
+        if self.state.membership is not None and (batch.configured or batch.installed):
             self._port.succeed(self.state.membership)
-        self.reads.tell(news)
-        if news.checkpoint and self._port.durable:
+        self.reads.tell(batch)
+        if batch.checkpoint and self._port.durable:
             self._reader.begin()
         return None
 
-    def _compact(self, pieces: Sequence[StoredChunk]) -> None:
+    def _compact(self, chunks: Sequence[StoredChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
-        self._port.compact([*pieces, *self.state.records_after(pieces[-1].position)])
+        self._port.compact([*chunks, *self.state.records_after(chunks[-1].position)])
 
     def _append(self, entries: Sequence[Request]) -> None:
         """Execute and commit fetched entries in batches, to limit the undo data."""
         state = self.state
         while entries:
-            part, entries = entries[: (most := state.affordable(len(entries)))], entries[most:]
+            part, entries = entries[: (limit := state.affordable(len(entries)))], entries[limit:]
             state.append_all(part)
             state.commit_up_to(state.log.last, in_view=False)
 
-    def _begin(self, life: bytes) -> None:
+    def _begin(self, cluster_id: bytes) -> None:
         """Adopt the cluster ID. Stop if we have entries already: they are not in the cluster's log."""
-        if self._next is not None and life == self._life:
+        if self._next is not None and cluster_id == self._cluster_id:
             return
         if self.state.log.last:
             self._stop(_RECREATED)
-        elif life != self._life:
-            self._life = life
+        elif cluster_id != self._cluster_id:
+            self._cluster_id = cluster_id
             self._next = self._mark = self.state.arrival = None
-            self.state.begin_life(life)
-            self.reads.begin(life)
+            self.state.begin_life(cluster_id)
+            self.reads.begin(cluster_id)
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
         """Whether this is the next chunk, or the first chunk of another checkpoint, which then replaces ours."""
-        if not self._life or crc32(chunk.data) != chunk.checksum:
+        if not self._cluster_id or crc32(chunk.data) != chunk.checksum:
             return False
         wanted = self._next
         if wanted is not None and (chunk.position, chunk.hash, chunk.place) == (wanted.position, wanted.hash, wanted.place):
@@ -273,9 +273,9 @@ class Observer:
         """See `MembershipListener`. This process is a member now, or others have become members."""
         self._n = len(membership.replicas)
         self._source %= self._n
-        if self._place in membership.replicas and self._on_joined is not None:
+        if self._host_port in membership.replicas and self._on_joined is not None:
             joined, self._on_joined = self._on_joined, None
-            if self._port.durable and self.state.log.last and membership.life != self._life:
+            if self._port.durable and self.state.log.last and membership.life != self._cluster_id:
                 self._stop(_RECREATED)  # records name no cluster ID, so they would pass for the member's; the next start discards them
                 return
             joined(membership, self._incarnation)
@@ -310,7 +310,7 @@ class Observer:
 
     def snapshot(self) -> Any:
         return [
-            self._place,
+            self._host_port,
             self._incarnation,
             self._on_joined is None,
             self._source,
@@ -353,9 +353,9 @@ class Reads:
         self._handlers: dict[type[Message], Handler] = {StaleQuery: self.on_stale_query, Subscribe: self.on_subscribe}
         self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}
 
-    def begin(self, life: bytes) -> None:
+    def begin(self, cluster_id: bytes) -> None:
         """Start serving, now that the cluster ID is known."""
-        self._group.begin_life(life)
+        self._group.begin_life(cluster_id)
 
     def end(self) -> None:
         """Stop serving, since the state is no longer the cluster's."""
@@ -393,28 +393,28 @@ class Reads:
             return self._group.ignore("late query beyond what may wait")  # the sender retransmits
         key = source, message.number
         self.waiting.setdefault(key, (message, self._observer.pauses.now_ns() - message.max_age_ns))
-        if not self._answers(key):
+        if not self._try_reply(key):
             self._observer.refresh()
         return None
 
     def answer(self) -> None:
         """The state is newer: answer the waiting queries that it satisfies."""
         for key in list(self.waiting):
-            self._answers(key)
+            self._try_reply(key)
         if self.waiting:
             self._observer.refresh()
 
-    def _answers(self, key: tuple[Address, int]) -> bool:
+    def _try_reply(self, key: tuple[Address, int]) -> bool:
         """Answer a waiting query if the state is fresh enough. Returns whether it was answered."""
-        question, needed_ns = self.waiting[key]
+        request, needed_ns = self.waiting[key]
         fresh_ns = self._observer.fresh_ns
         if fresh_ns is None or fresh_ns < needed_ns or self._observer.pauses.any_since(fresh_ns):
             return False
         del self.waiting[key]
         self._answered += 1
-        result = self._result(question.operation)
+        result = self._result(request.operation)
         age_ns = self._observer.pauses.now_ns() - fresh_ns
-        self._port.send(key[0], StaleReply(question.number, self._state.committed, age_ns, result, self._group.life))
+        self._port.send(key[0], StaleReply(request.number, self._state.committed, age_ns, result, self._group.life))
         return True
 
     def _result(self, operation: bytes) -> bytes | None:

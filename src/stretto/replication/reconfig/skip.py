@@ -88,8 +88,8 @@ class Skipping(Part):
             return  # the first reply stays: its client may have gone on since
         self.port.report("operation skipped" if reason is None else "operation not skipped", session=session, number=number)
         self.settled[session, number] = reason
-        for former in list(self.settled)[:-_MAX_SHOWN]:
-            del self.settled[former]
+        for previous in list(self.settled)[:-_MAX_SHOWN]:
+            del self.settled[previous]
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `skipped`: by "session:number", None, or why the request was not skipped."""

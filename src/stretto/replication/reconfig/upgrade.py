@@ -30,7 +30,7 @@ from stretto.replication.rsm.effects import CommitBatch
 INTERVAL_NS = 1_000_000_000
 """The time between two CodeVersion messages of a replica, in nanoseconds."""
 
-_PATIENCE_NS = 2_000_000_000
+_SILENT_MEMBER_TIMEOUT_NS = 2_000_000_000
 """The time for which a cluster that has served no call waits for a silent member's CodeVersion, in nanoseconds."""
 
 _SETTINGS = ("max_sessions", "max_result_bytes")
@@ -43,7 +43,7 @@ _SHOWN = 200
 class Versions(Part):
     """The part of a replica that compares the replicas' code, and changes the active version.
 
-    - `told`: each member's last CodeVersion; `spoken`: the incarnation that sent it.
+    - `reported`: each member's last CodeVersion; `spoken`: the incarnation that sent it.
 
     A machine without versions keeps the configuration from its file, and its replica sends and compares nothing.
     """
@@ -52,7 +52,7 @@ class Versions(Part):
         super().__init__(shared)
         self._clock = clock
         machine = self.state.machine
-        self.told: dict[int, CodeVersion] = {}
+        self.reported: dict[int, CodeVersion] = {}
         self.spoken: dict[int, int] = {}
         self._machine = machine if isinstance(machine, VersionedMachine) else None
         self._limits = shared.config.limits
@@ -66,7 +66,7 @@ class Versions(Part):
         log = self.state.log
         if self._machine is None or self.group.epoch or not log.last == log.start <= 1:
             return False
-        return self._wanted([self._own(asks=False), *self.told.values()]) != self.state.configuration
+        return self._wanted([self._own(asks=False), *self.reported.values()]) != self.state.configuration
 
     def _known(self, machine: VersionedMachine) -> Configuration:
         """The configuration that our code and our file ask for."""
@@ -90,7 +90,7 @@ class Versions(Part):
         """Send our CodeVersion again: a message may have been lost."""
         self.port.set_timer("versions", INTERVAL_NS - self.port.random.randrange(INTERVAL_NS // 4))
         if self.group.in_service:
-            own = self._own(asks=len(self.told) < self.group.n)
+            own = self._own(asks=len(self.reported) < self.group.n)
             self.group.send_to_peers(own)
             self._keep(self.group.index, own)
 
@@ -108,7 +108,7 @@ class Versions(Part):
         return self._keep(source, message)
 
     def _keep(self, member: Address, message: CodeVersion) -> None:
-        self.told[member] = message
+        self.reported[member] = message
         self.spoken[member] = message.incarnations[member]
         self._compare()
         self._configure_if_all_are_ready()
@@ -117,10 +117,10 @@ class Versions(Part):
 
     def _compare(self) -> None:
         """Stop if f+1 others have another signature of the active version than ours."""
-        own = self.told.get(self.group.index)
+        own = self.reported.get(self.group.index)
         if own is None:
             return
-        others = [self.told[member] for member in self.group.current_voters(self.spoken)]
+        others = [self.reported[member] for member in self.group.current_voters(self.spoken)]
         differing = [other.signature for other in others if other.version == own.version and other.signature != own.signature]
         if not differing:
             self._has_reported = False
@@ -149,7 +149,7 @@ class Versions(Part):
         ready = self.group.current_voters(self.spoken)
         if len(ready) < (group.quorums.majority if self._has_waited_in_vain() else group.n):
             return
-        wanted = self._wanted([self.told[member] for member in ready])
+        wanted = self._wanted([self.reported[member] for member in ready])
         if wanted.version > state.configuration.version and not self._stamp_upgrade():
             self.port.set_timer("versions", self.shared.config.timeouts.ns("retransmit"))
         elif wanted != state.configuration:
@@ -159,7 +159,11 @@ class Versions(Part):
 
     def _has_waited_in_vain(self) -> bool:
         """Whether the first configuration is overdue."""
-        return self._entered_ns is not None and self.port.now_ns - self._entered_ns >= _PATIENCE_NS and self.awaits_configuration()
+        return (
+            self._entered_ns is not None
+            and self.port.now_ns - self._entered_ns >= _SILENT_MEMBER_TIMEOUT_NS
+            and self.awaits_configuration()
+        )
 
     def _stamp_upgrade(self) -> bool:
         """Note the time for an upgrade, since the last entry may be days old. False if the time is not known yet."""
@@ -168,15 +172,15 @@ class Versions(Part):
             self.shared.upgrade_ns = time_ns
         return time_ns is not None
 
-    def _wanted(self, told: list[CodeVersion]) -> Configuration:
+    def _wanted(self, reported: list[CodeVersion]) -> Configuration:
         """The newest version that all members know, unless it has failed before, with the settings on which all files agree."""
         present = self.state.configuration
-        version = max(present.version, min(said.known.version for said in told))
+        version = max(present.version, min(said.known.version for said in reported))
         if version <= self.state.attempted:
             version = present.version
         common = {}
         for name in _SETTINGS:
-            values = {getattr(said.known, name) for said in told}
+            values = {getattr(said.known, name) for said in reported}
             if len(values) == 1:
                 common[name] = values.pop()
         return msgspec.structs.replace(present, version=version, **common)
@@ -207,9 +211,9 @@ class Versions(Part):
             return active, f"these are not a majority: {len(members)} of {group.n} replicas"
         if missing:
             return active, f"the code version of replicas {missing} is unknown; start them, or upgrade without them"
-        version = min(self.told[member].known.version for member in members)
+        version = min(self.reported[member].known.version for member in members)
         if version <= active:
-            codes = ", ".join(f"replica {member}: {self.told[member].known.version}" for member in members)
+            codes = ", ".join(f"replica {member}: {self.reported[member].known.version}" for member in members)
             return active, f"version {active} is active, and not all know a later one ({codes})"
         return version, ""
 
@@ -246,8 +250,8 @@ class Versions(Part):
         return {
             **self._shown(),
             "attempted_version": self.state.attempted,
-            "code_versions": {str(member): said.known.version for member, said in sorted(self.told.items())},
+            "code_versions": {str(member): said.known.version for member, said in sorted(self.reported.items())},
         }
 
     def snapshot(self) -> Any:
-        return [sorted(self.told.items()), sorted(self.spoken.items()), self._has_reported, self.shared.upgrade_ns]
+        return [sorted(self.reported.items()), sorted(self.spoken.items()), self._has_reported, self.shared.upgrade_ns]

@@ -33,7 +33,7 @@ class AmnesiaCheck(Part):
         super().__init__(shared)
         self.leader_has_all = False
         self._interval_ns = shared.config.timeouts.ns("retransmit")
-        self._last_told_ns = self.port.now_ns - self._interval_ns
+        self._last_sent_ns = self.port.now_ns - self._interval_ns
         self.handlers = {Remember: self.on_remember}
 
     def refuses(self, base: int, base_hash: bytes, entries: Sequence[Request]) -> bool:
@@ -52,10 +52,10 @@ class AmnesiaCheck(Part):
         """Send all peers our last position that was committed in a view that we entered; at most once per retransmission interval."""
         group, state, now = self.group, self.state, self.port.now_ns
         if self.lacks_beginning:
-            return self.stop_as_old_copy()
+            return self.stop_as_stale_copy()
         position = state.committed_in_view
-        if now - self._last_told_ns >= self._interval_ns and position >= state.log.start:
-            self._last_told_ns = now
+        if now - self._last_sent_ns >= self._interval_ns and position >= state.log.start:
+            self._last_sent_ns = now
             self.port.report("others lack what is committed", position=position, view=group.last_normal_view)
             group.send_to_peers(Remember(group.incarnations, group.last_normal_view, position, state.log.hash_at(position)))
         return None
@@ -66,7 +66,7 @@ class AmnesiaCheck(Part):
         membership, group = self.state.membership, self.group
         return (membership.epoch if membership is not None and membership.life == group.life else 0) < group.epoch
 
-    def stop_as_old_copy(self) -> None:
+    def stop_as_stale_copy(self) -> None:
         """Stop, since other entries are committed here than those that led to the present members."""
         self.port.stop(
             "the membership changed without entries committed here: this data, or that of the others, was restored from an old copy and"
@@ -93,4 +93,4 @@ class AmnesiaCheck(Part):
         )
 
     def snapshot(self) -> object:
-        return self.port.now_ns - self._last_told_ns >= self._interval_ns
+        return self.port.now_ns - self._last_sent_ns >= self._interval_ns

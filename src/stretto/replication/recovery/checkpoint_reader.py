@@ -15,7 +15,7 @@ from stretto.replication.messages import StoredChunk
 from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.checkpoint import Checkpoint, as_record
 
-PIECE_BYTES = 65_536
+CHUNK_BYTES = 65_536
 """The largest chunk, in bytes. A checkpoint's digest depends on where its chunks end, so all replicas of a cluster need the same."""
 
 _SHARE = 5
@@ -46,8 +46,8 @@ class CheckpointReader(Part):
         self._size = 0
         self._has_begun = False
         self.last_read = 0
-        self._pieces: list[StoredChunk] = []
-        self._room = max(1, min(shared.config.limits.max_transfer_bytes // 2, PIECE_BYTES))
+        self._chunks: list[StoredChunk] = []
+        self._chunk_bytes = max(1, min(shared.config.limits.max_transfer_bytes // 2, CHUNK_BYTES))
         self._on_read = on_read
         self._compact = compact
         self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_in_service}
@@ -96,22 +96,22 @@ class CheckpointReader(Part):
         if state.arrival is not None or state.checkpoints.at(checkpoint.position, checkpoint.hash) is not checkpoint:
             self._end()  # another state is replacing this one, or a configuration has changed it
             return self.begin()
-        piece = state.checkpoints.read(self, checkpoint, self.place, self._room)
-        if piece is not None:
-            self.digest = crc32(piece.data, self.digest)
-            self._size += len(piece.data)
+        chunk = state.checkpoints.read(self, checkpoint, self.place, self._chunk_bytes)
+        if chunk is not None:
+            self.digest = crc32(chunk.data, self.digest)
+            self._size += len(chunk.data)
             if self.port.durable:
-                self._pieces.append(as_record(piece))
-            if piece.following is None:
+                self._chunks.append(as_record(chunk))
+            if chunk.following is None:
                 return self._finish(checkpoint)
-            self.place = piece.following
+            self.place = chunk.following
         return self.port.set_timer("checkpoint", max(_PAUSE_NS, _SHARE * (self.port.now_ns - began_ns)))
 
     def _finish(self, checkpoint: Checkpoint) -> None:
         self.state.checkpoints.measure(self._size, checkpoint.head.log_bytes)
         self.last_read = checkpoint.position
         if self.port.durable:
-            self._compact(self._pieces)
+            self._compact(self._chunks)
             if self.state.checkpoints.upgrade_written is None:
                 self.state.checkpoints.upgrade_written = self.port.written or 0
         self._end()
@@ -121,14 +121,14 @@ class CheckpointReader(Part):
         self.state.checkpoints.release(self)
         self.checkpoint = None
         self.place = b""
-        self._pieces = []
+        self._chunks = []
 
     # Introspection
 
     @property
     def held_bytes(self) -> int:
         """The size of the chunks that have been read for the disk, and not handed to it yet."""
-        return self._size if self._pieces else 0
+        return self._size if self._chunks else 0
 
     def metrics(self) -> dict[str, Any]:
         return {

@@ -38,7 +38,7 @@ _STEPS = 16
 _ATTEMPTS = 5
 """The number of times that a request is repeated. Then the replicas decide by the replies that have come."""
 
-_MAX_PATIENCE = 512
+_MAX_TIMEOUT = 512
 """The longest back-off after a comparison without a majority, as a multiple of `retransmit_ms`."""
 
 _SHOWN_BYTES = 48
@@ -52,12 +52,12 @@ class OutcomeComparison(Part):
     """The part of a replica that compares its outcomes with those of the others.
 
     - `heard`: by member, the incarnation in which it spoke, and the position, with our hash there, up to which its outcomes are ours.
-    - `question`, `answers`: the positions that are being compared, and each member's outcomes there, this one included.
-    - `patience`: the pause after a comparison that decided nothing, in retransmission intervals. It doubles each time, so that replicas
+    - `request`, `replies`: the positions that are being compared, and each member's outcomes there, this one included.
+    - `backoff`: the pause after a comparison that decided nothing, in retransmission intervals. It doubles each time, so that replicas
       that wait for a third one do not ask without end.
     - `undecided`: the last position at which all outcomes differed, so that no majority agreed; 0 if there was none;
     - `differing`: members that f+1 replicas, this one among them, have contradicted, each with its incarnation then.
-    - `told`: by position, the digests of the other replicas' checkpoints there.
+    - `digests`: by position, the digests of the other replicas' checkpoints there.
 
     Parameters: `on_leader_differs` is called when f+1 replicas, this one among them, have contradicted the leader.
     """
@@ -66,14 +66,14 @@ class OutcomeComparison(Part):
         super().__init__(shared)
         self.transfer = transfer
         self.heard: dict[int, tuple[int, int, bytes]] = {}
-        self.question: CompareOutcomes | None = None
-        self.answers: dict[int, Outcomes] = {}
+        self.request: CompareOutcomes | None = None
+        self.replies: dict[int, Outcomes] = {}
         self.differing: dict[int, int] = {}
         self.undecided = 0
-        self.told: dict[int, dict[int, StateDigest]] = {}
-        self.patience = 1
+        self.digests: dict[int, dict[int, StateDigest]] = {}
+        self.backoff = 1
         self._attempts = 0
-        self._resting_until_ns = 0
+        self._paused_until_ns = 0
         self._on_leader_differs = on_leader_differs
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self.handlers = {
@@ -102,8 +102,8 @@ class OutcomeComparison(Part):
             return None
         if state.outcome_at(position) != outcome:
             return self.compare(position)
-        former = self.heard.get(member)
-        if former is None or former[:2] < (incarnation, position):
+        previous = self.heard.get(member)
+        if previous is None or previous[:2] < (incarnation, position):
             self.heard[member] = (incarnation, position, state.log.hash_at(position))
             heard = {peer: spoken for peer, (spoken, at, summary) in self.heard.items() if state.log.matches(at, summary)}
             state.agree(reached_by(self.group.quorums.f, [self.heard[voter][1] for voter in self.group.current_voters(heard)]))
@@ -127,34 +127,34 @@ class OutcomeComparison(Part):
 
     def compare(self, position: int) -> None:
         """Ask all replicas for their outcomes, since one differs from ours at `position`; unless a comparison is running or paused."""
-        if self.question is None and self.port.now_ns >= self._resting_until_ns:
+        if self.request is None and self.port.now_ns >= self._paused_until_ns:
             self._ask(max(self.state.log.start, min(self.state.agreed, position - 1)), position)
 
     def _ask(self, low: int, high: int) -> None:
         group, log = self.group, self.state.log
         if not log.start <= high <= self.state.executed:
-            self.question = None  # it was rolled back or compacted meanwhile
+            self.request = None  # it was rolled back or compacted meanwhile
             return
         positions = tuple(sorted({low + (high - low) * step // _STEPS for step in range(_STEPS + 1)}))
-        question = CompareOutcomes(group.incarnations, positions, log.hash_at(high))
-        self._begin(question)
-        group.send_to_peers(question)
-        group.send_to_peers(self.answers[group.index])
+        request = CompareOutcomes(group.incarnations, positions, log.hash_at(high))
+        self._begin(request)
+        group.send_to_peers(request)
+        group.send_to_peers(self.replies[group.index])
 
-    def _begin(self, question: CompareOutcomes) -> None:
-        self.question = question
+    def _begin(self, request: CompareOutcomes) -> None:
+        self.request = request
         self._attempts = 0
-        self.answers = {self.group.index: self._own(question)}
+        self.replies = {self.group.index: self._own(request)}
         self.port.set_timer("outcomes", self._retransmit_ns)
 
-    def _own(self, question: CompareOutcomes) -> Outcomes:
-        state, positions = self.state, question.positions
+    def _own(self, request: CompareOutcomes) -> Outcomes:
+        state, positions = self.state, request.positions
         has = [state.log.start <= position <= state.executed for position in positions]
         values = tuple(state.outcome_at(place) if there else None for place, there in zip(positions, has, strict=True))
         last = positions[-1]
         results = state.results_at(last) if last > state.log.start else None
         shown = tuple(result[:_SHOWN_BYTES] for result in results or ())
-        return Outcomes(self.group.incarnations, positions, question.hash, values, self.transfer.copied_from, shown)
+        return Outcomes(self.group.incarnations, positions, request.hash, values, self.transfer.copied_from, shown)
 
     def on_compare_outcomes(self, source: Address, message: CompareOutcomes) -> None:
         """Send all members our outcomes at these positions, if our log is the one that is asked about."""
@@ -163,26 +163,26 @@ class OutcomeComparison(Part):
             return self.group.ignore("a comparison of no positions")
         if not self.state.log.matches(positions[-1], message.hash):
             return self.group.ignore("a comparison with another log")
-        if self.question is None or _span(message) < _span(self.question):
+        if self.request is None or _span(message) < _span(self.request):
             self._begin(message)  # the asker repeats the request if need be
         return self.group.send_to_peers(self._own(message))
 
     def on_outcomes(self, source: Address, message: Outcomes) -> None:
         """Take a member's outcomes, and see whether they are enough."""
-        question = self.question
-        if question is None or (message.positions, message.hash) != (question.positions, question.hash):
+        request = self.request
+        if request is None or (message.positions, message.hash) != (request.positions, request.hash):
             return self.group.ignore("outcomes that are not compared now")
         if len(message.values) != len(message.positions):
             return self.group.ignore("outcomes that are not compared now")
-        self.answers[source] = message
-        if len(self.answers) == self.group.n:
+        self.replies[source] = message
+        if len(self.replies) == self.group.n:
             self._judge(asks=self.group.index == 0)  # one request is enough
         return None
 
     def on_timer(self) -> None:
         """Repeat the request to the members that have not replied. After some attempts, decide without them."""
-        question = self.question
-        if question is None:
+        request = self.request
+        if request is None:
             return self._suspect_leader_that_differs()
         self._attempts += 1
         if self._attempts >= _ATTEMPTS:
@@ -190,18 +190,18 @@ class OutcomeComparison(Part):
         else:
             self.port.set_timer("outcomes", self._retransmit_ns)
             for peer in self.group.peers:
-                if peer not in self.answers:
-                    self.port.send(peer, question)
+                if peer not in self.replies:
+                    self.port.send(peer, request)
         return None
 
     def _judge(self, asks: bool) -> None:
         """Narrow the interval down to the first difference; then decide. `asks`: whether this replica sends the next request, if any."""
-        question = self.question
-        assert question is not None
-        positions = question.positions
+        request = self.request
+        assert request is not None
+        positions = request.positions
         first = next((step for step in range(len(positions)) if len(self._values(step)) > 1), None)
         if first is None:
-            self.question = None  # the replica that differed has stopped, or has lost its state
+            self.request = None  # the replica that differed has stopped, or has lost its state
             return
         low, high = positions[max(first - 1, 0)], positions[first]
         if high == positions[-1] and high - low <= 1:
@@ -209,25 +209,25 @@ class OutcomeComparison(Part):
         elif asks:
             self._ask(low, high)
         else:
-            self.question = None
+            self.request = None
 
     def _values(self, step: int) -> set[int]:
-        values = (answer.values[step] for answer in self.answers.values())
+        values = (reply.values[step] for reply in self.replies.values())
         return {value for value in values if value is not None}
 
     def _decide(self, position: int, step: int) -> None:
         """Stop if f+1 others agree against us. If we are among f+1 that agree, note the members that differ. Otherwise pause."""
         group, index = self.group, self.group.index
-        values = {member: value for member, answer in self.answers.items() if (value := answer.values[step]) is not None}
-        self.question = None
-        votes = independent_votes(values, {member: self.answers[member].copied_from for member in values})
+        values = {member: value for member, reply in self.replies.items() if (value := reply.values[step]) is not None}
+        self.request = None
+        votes = independent_votes(values, {member: self.replies[member].copied_from for member in values})
         winners = [value for value, count in votes.items() if count >= group.quorums.majority]
         if not winners or index not in values:
             if position != self.undecided:
                 self.undecided = position
                 self.port.report("outcomes differ", position=position, **self._described(position, values), decision="no majority agrees")
-            self._resting_until_ns = self.port.now_ns + self.patience * self._retransmit_ns
-            self.patience = min(2 * self.patience, _MAX_PATIENCE)
+            self._paused_until_ns = self.port.now_ns + self.backoff * self._retransmit_ns
+            self.backoff = min(2 * self.backoff, _MAX_TIMEOUT)
         elif values[index] != winners[0]:
             self.port.stop(self._reason(position, values, winners[0]), distrust=True)
         else:
@@ -245,7 +245,7 @@ class OutcomeComparison(Part):
 
     def _first_difference(self, position: int, members: Sequence[int]) -> tuple[str, dict[int, bytes | None]]:
         """The first operation of the entry at a position with different results, as far as these can be seen, and the result of each."""
-        log, shown = self.state.log, {member: self.answers[member].results for member in members}
+        log, shown = self.state.log, {member: self.replies[member].results for member in members}
         index = next((index for index, results in enumerate(zip(*shown.values(), strict=False)) if len(set(results)) > 1), 0)
         results = {member: theirs[index] if index < len(theirs) else None for member, theirs in shown.items()}
         operations = log.entry_at(position).operations if log.start < position <= log.last else ()
@@ -280,14 +280,14 @@ class OutcomeComparison(Part):
 
     def _keep(self, member: Address, digest: StateDigest) -> None:
         """Keep the digest of a checkpoint. If f+1 others agree about it against us, our state is damaged."""
-        group, told = self.group, self.told
-        told.setdefault(digest.position, {})[member] = digest
-        for position in sorted(told)[:-_KEPT_DIGESTS]:
-            del told[position]
-        own = told.get(digest.position, {}).get(group.index)
+        group, reported = self.group, self.digests
+        reported.setdefault(digest.position, {})[member] = digest
+        for position in sorted(reported)[:-_KEPT_DIGESTS]:
+            del reported[position]
+        own = reported.get(digest.position, {}).get(group.index)
         if own is None:
             return
-        known = {peer: theirs for peer, theirs in told[digest.position].items() if theirs.hash == own.hash}
+        known = {peer: theirs for peer, theirs in reported[digest.position].items() if theirs.hash == own.hash}
         copied_from = {peer: theirs.copied_from for peer, theirs in known.items()}
         origin = _origin(group.index, copied_from)
         votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
@@ -315,20 +315,24 @@ class OutcomeComparison(Part):
     def _unequal(self) -> list[int]:
         """The members that, in their present incarnation, have reported another digest of our last checkpoint."""
         index = self.group.index
-        told = next((digests for _, digests in sorted(self.told.items(), reverse=True) if index in digests), {})
-        unequal = {peer: theirs for peer, theirs in told.items() if theirs.hash == told[index].hash and theirs.digest != told[index].digest}
+        reported = next((digests for _, digests in sorted(self.digests.items(), reverse=True) if index in digests), {})
+        unequal = {
+            peer: theirs
+            for peer, theirs in reported.items()
+            if theirs.hash == reported[index].hash and theirs.digest != reported[index].digest
+        }
         return sorted(self.group.current_voters({peer: theirs.incarnations[peer] for peer, theirs in unequal.items()}))
 
     def snapshot(self) -> Any:
         return {
             "heard": sorted(self.heard.items()),
-            "question": self.question,
-            "answers": sorted(self.answers.items()),
+            "question": self.request,
+            "answers": sorted(self.replies.items()),
             "attempts": self._attempts,
-            "patience": [self.patience, self.port.now_ns >= self._resting_until_ns],
+            "patience": [self.backoff, self.port.now_ns >= self._paused_until_ns],
             "differing": sorted(self.differing),
             "undecided": self.undecided,
-            "told": [[position, sorted(digests.items())] for position, digests in sorted(self.told.items())],
+            "told": [[position, sorted(digests.items())] for position, digests in sorted(self.digests.items())],
         }
 
 
@@ -350,8 +354,8 @@ def _origin(member: int, copied_from: Mapping[int, int]) -> int:
     return min(passed) if member in passed else member
 
 
-def _span(question: CompareOutcomes) -> int:
-    return question.positions[-1] - question.positions[0]
+def _span(request: CompareOutcomes) -> int:
+    return request.positions[-1] - request.positions[0]
 
 
 def _listed(members: Sequence[int]) -> str:

@@ -28,15 +28,15 @@ class EarlyChunks:
 
         `wanted()`: what the receiver asks for next; None if it fetches no checkpoint.
         """
-        question = wanted()
-        if question is not None and chunk.place not in (b"", question.place):
+        request = wanted()
+        if request is not None and chunk.place not in (b"", request.place):
             if self._size > _MAX_BYTES:
                 self.clear()
             if self._chunks.setdefault((source, chunk.position, chunk.hash, chunk.place), chunk) is chunk:
                 self._size += len(chunk.data)
         yield chunk
-        while (question := wanted()) is not None:
-            early = self._chunks.pop((source, question.position, question.hash, question.place), None)
+        while (request := wanted()) is not None:
+            early = self._chunks.pop((source, request.position, request.hash, request.place), None)
             if early is None:
                 return
             self._size -= len(early.data)

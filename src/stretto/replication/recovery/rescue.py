@@ -30,16 +30,16 @@ class Survivor:
     matched: int
     log: Log
 
-    def before_conversion(self, life: bytes) -> Survivor:
-        """This survivor in the first format, from which it was converted to `life`."""
-        log = unconverted(self.log, life)
+    def before_conversion(self, cluster_id: bytes) -> Survivor:
+        """This survivor in the first format, from which it was converted to `cluster_id`."""
+        log = unconverted(self.log, cluster_id)
         shift = self.log.start - log.start
         return Survivor(self.view, self.committed - shift, self.matched - shift, log)
 
 
-def log_of(life: bytes, records: Iterable[Message]) -> Log:
+def log_of(cluster_id: bytes, records: Iterable[Message]) -> Log:
     """The log that these records leave."""
-    log = Log(0, life)
+    log = Log(0, cluster_id)
     for record in records:
         if isinstance(record, Request):
             log.append(record)

@@ -41,7 +41,7 @@ MERELY_OLD = (_LATER_START, _MORE_WRITTEN)
 
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
-_PATIENT_TICKS = 50
+_GRACE_TICKS = 50
 """The number of requests after which the replies of empty replicas count, if no other cluster has replied: this may be the last copy."""
 
 
@@ -93,9 +93,9 @@ class Resumption(Part):
 
     def on_written(self, source: Address, message: Written) -> None:
         """Keep the highest counter of each peer's latest incarnation."""
-        told = message.incarnations[source], message.number
-        if told >= self.told.get(source, (0, 0)):
-            self.told[source], self.committed[source] = told, (message.committed, message.hash)
+        reported = message.incarnations[source], message.number
+        if reported >= self.told.get(source, (0, 0)):
+            self.told[source], self.committed[source] = reported, (message.committed, message.hash)
 
     def on_get_written(self, source: Address, message: GetWritten) -> None:
         """Send a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
@@ -129,7 +129,7 @@ class Resumption(Part):
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
             return self._count(source)  # a bootstrap that was interrupted compares the incarnations itself
-        if not message.incarnation and (self.unknown_senders or self._ticks < _PATIENT_TICKS):
+        if not message.incarnation and (self.unknown_senders or self._ticks < _GRACE_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_cluster([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.unknown_senders[source] = message.incarnation
@@ -161,7 +161,10 @@ class Resumption(Part):
         """See `Part`. `written`: our write counter; `written_by_others`: the counters that the peers have reported."""
         if self.port.written is None:
             return {}
-        return {"written": self.port.written, "written_by_others": {str(peer): number for peer, (_, number) in sorted(self.told.items())}}
+        return {
+            "written": self.port.written,
+            "written_by_others": {str(peer): number for peer, (_, number) in sorted(self.told.items())},
+        }
 
     def snapshot(self) -> Any:
         return [
@@ -171,5 +174,5 @@ class Resumption(Part):
             sorted(self.answered),
             sorted(self.unknown_senders.items()),
             self._nonce,
-            self._ticks >= _PATIENT_TICKS,
+            self._ticks >= _GRACE_TICKS,
         ]

@@ -51,7 +51,7 @@ _UNATTENDED = 1 << RANDOM_BITS
 A first incarnation has no bits of a cluster ID there.
 """
 _TICKS_PER_REPORT = 100
-_PATIENT_TICKS = 10
+_GRACE_TICKS = 10
 
 
 class Startup(Part):
@@ -60,7 +60,7 @@ class Startup(Part):
     - `bootstrapping`: whether this replica's incarnation, on disk too, is that of its bootstrap. It
       took none after a loss of state.
     - `answered`: the members that have answered the request of the present status.
-    - `told`: in status LOST_STATE, the replies.
+    - `replies`: in status LOST_STATE, the replies.
     - `installing`: the view whose log is about to be installed; -1 if there is none.
     - `backup`: the backup with which the bootstrap begins; None if there is none.
     - `server_nonce`: the number with which an operator can make this process begin; 0 until one has
@@ -79,7 +79,7 @@ class Startup(Part):
         self.server_nonce = 0
         self._began_empty_ns: int | None = None
         self.answered: set[Address] = set()
-        self.told: dict[Address, IncarnationsReply] = {}
+        self.replies: dict[Address, IncarnationsReply] = {}
         self.installing = -1
         self._on_first_start = on_first_start
         self.backup: Backup | None = None
@@ -149,7 +149,7 @@ class Startup(Part):
     def _recover(self) -> None:
         self.group.change_status(Status.LOST_STATE)
         self._nonce = self.port.random.getrandbits(_NONCE_BITS)
-        self.told = {}
+        self.replies = {}
         self._ask()
 
     def _forget(self) -> None:
@@ -210,21 +210,21 @@ class Startup(Part):
 
     def _ask(self) -> None:
         group = self.group
-        questions: dict[Status, Message] = {
+        requests: dict[Status, Message] = {
             Status.BOOTSTRAPPING: Bootstrap(self._nonce),
             Status.LOST_STATE: GetIncarnations(self._nonce),
             Status.RECOVERING: Recover(group.incarnations, self.installing),
         }
         for peer in group.peers:
             if peer not in self.answered:
-                self.port.send(peer, questions[group.status])
+                self.port.send(peer, requests[group.status])
         self.port.set_timer("startup", self._retransmit_ns)
 
     def on_timer(self) -> None:
         """Ask the members again that have not replied."""
         group = self.group
         self._ticks += 1
-        if group.status is Status.BOOTSTRAPPING and self._ticks >= _PATIENT_TICKS:
+        if group.status is Status.BOOTSTRAPPING and self._ticks >= _GRACE_TICKS:
             # A member that has not replied may have failed, while all others are in service. Then their view can admit this replica.
             group.send_to_peers(Recover(group.incarnations, self.installing))
             for peer in sorted(self.answered):  # that member recovers only once we know its last start as they do
@@ -238,11 +238,11 @@ class Startup(Part):
         group = self.group
         if group.status is not Status.LOST_STATE:
             return {"answered": sorted(self.answered)}
-        having = sorted(peer for peer, told in self.told.items() if told.has_state and all(told.first))
-        without = {group.index, *self.told} - set(having)
+        having = sorted(peer for peer, reply in self.replies.items() if reply.has_state and all(reply.first))
+        without = {group.index, *self.replies} - set(having)
         survivors = [*having, group.index] if self.state.log.last else having
         reason = advice(group.n, without, survivors) if len(without) > group.quorums.f else "has no state: recovers from the others"
-        return {"answered": sorted(self.told), "with_state": having, "needed": group.quorums.majority, "reason": reason}
+        return {"answered": sorted(self.replies), "with_state": having, "needed": group.quorums.majority, "reason": reason}
 
     # Bootstrap
 
@@ -332,11 +332,11 @@ class Startup(Part):
                     " Then start all replicas with empty directories, and with that backup, and run stretto begin"
                 )
             self.answered.add(source)
-        former = group.first
+        previous = group.first
         self._learn_first(source, message.first)
         if group.is_of_this_cluster(message.incarnations):
             group.learn(message.incarnations)
-        if group.first != former:
+        if group.first != previous:
             self._ask()  # the others may know more by now, too
         return self._count_replies()
 
@@ -388,12 +388,12 @@ class Startup(Part):
         group, n = self.group, self.group.n
         if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
             return group.ignore("answer to an earlier question")
-        self.told[source] = message
+        self.replies[source] = message
         self._knows_of_state |= message.in_service
-        witnesses = {peer: told for peer, told in self.told.items() if told.has_state}
+        witnesses = {peer: reply for peer, reply in self.replies.items() if reply.has_state}
         are_enough = len(witnesses) >= group.quorums.majority
-        is_unknown = len(self.told) == len(group.peers) and not any(told.first[group.index] for told in self.told.values())
-        if are_enough and any(all(told.first) for told in witnesses.values()):
+        is_unknown = len(self.replies) == len(group.peers) and not any(reply.first[group.index] for reply in self.replies.values())
+        if are_enough and any(all(reply.first) for reply in witnesses.values()):
             self._take_next_incarnation(witnesses)
         elif is_unknown and (are_enough or self._may_begin) and self._is_blank and not self._knows_of_state:
             self._bootstrap()  # the bootstrap is not complete, and no peer knows an earlier start of this replica
@@ -409,7 +409,7 @@ class Startup(Part):
         all of them.
         """
         group, majority = self.group, self.group.quorums.majority
-        named = [told.first for told in witnesses.values()]
+        named = [reply.first for reply in witnesses.values()]
         first = next((first for first in named if all(first) and named.count(first) >= majority), None)
         if first is None:
             return group.ignore("answer of another life of the cluster")
@@ -420,11 +420,13 @@ class Startup(Part):
                 "the other replicas have a different cluster ID: the cluster was re-created. If theirs is the right state, move this"
                 " replica's identity or data away, and start it again, to recover from them"
             )
-        witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_cluster(told.incarnations)}
+        witnesses = {
+            peer: reply for peer, reply in witnesses.items() if reply.first == first and group.is_of_this_cluster(reply.incarnations)
+        }
         if (number := self._last_number(witnesses)) is None:
             return group.ignore("peers know different starts of this replica")
-        for told in witnesses.values():
-            group.learn(told.incarnations)
+        for reply in witnesses.values():
+            group.learn(reply.incarnations)
         group.change_status(Status.RECOVERING)
         self._take_incarnation(number + 1)
         return self._ask()
@@ -435,7 +437,7 @@ class Startup(Part):
         Such a number is never forgotten. After any other, starts that end early could climb above a
         later one, and stop it in service.
         """
-        known = {peer: list(map(start_number, told.incarnations)) for peer, told in witnesses.items()}
+        known = {peer: list(map(start_number, reply.incarnations)) for peer, reply in witnesses.items()}
         current = [numbers for peer, numbers in known.items() if all(numbers[peer] >= other[peer] for other in known.values())]
         named = [max(numbers[self.group.index], FIRST) for numbers in current]
         return next((number for number in named if named.count(number) >= self.group.quorums.majority), None)
@@ -476,10 +478,10 @@ class Startup(Part):
             self.bootstrapping,
             [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.server_nonce],
             sorted(self.answered),
-            sorted(self.told.items()),
+            sorted(self.replies.items()),
             self.installing,
             self._backup_name,
             self._nonce,
             sorted(self._restarted.items()),
-            self._ticks >= _PATIENT_TICKS,
+            self._ticks >= _GRACE_TICKS,
         ]

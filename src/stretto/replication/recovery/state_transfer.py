@@ -62,13 +62,13 @@ _KEPT_BYTES, _KEPT_ENTRY_BYTES = 268_435_456, 512
 """The bytes of the entries that are kept for one other replica, or twice the state's size; and about what one entry takes besides its
 operations. A replica that is too slow for that begins again with a newer checkpoint."""
 
-_PATIENCE = 4
+_TIMEOUT_FACTOR = 4
 """The longest wait for a chunk, as a multiple of the time that the last one took: it may have twice its size."""
 
-_MAX_PATIENCE = 128
+_MAX_TIMEOUT = 128
 """The longest wait for a chunk, in retransmission intervals."""
 
-_MAX_PATIENCE_UNSEEN = 8
+_MAX_UNMEASURED_TIMEOUT = 8
 """The longest wait, in retransmission intervals, unless a chunk has really taken longer: silence is more often a loss than a slow link."""
 
 
@@ -91,7 +91,7 @@ class Download:
         return (chunk.position, chunk.hash) == (self.position, self.hash)
 
     @property
-    def question(self) -> FetchCheckpoint:
+    def request(self) -> FetchCheckpoint:
         """The next request to send."""
         return FetchCheckpoint(self.position, self.hash, self.place, max(self.size, _FIRST_CHUNK_BYTES))
 
@@ -110,12 +110,12 @@ class Transfer:
         self.attempts = 0  # how often the next chunk was asked for
 
     @property
-    def question(self) -> Fetch | FetchCheckpoint:
+    def request(self) -> Fetch | FetchCheckpoint:
         """The next request to send."""
         entries = Fetch(self.first + len(self.entries), self.target)
         if self.download is None:
             return entries
-        return msgspec.structs.replace(self.download.question, fallback=entries if self.is_stalled else None)
+        return msgspec.structs.replace(self.download.request, fallback=entries if self.is_stalled else None)
 
     @property
     def is_stalled(self) -> bool:
@@ -133,8 +133,8 @@ class Transfer:
         return self.first + len(self.entries) > self.target
 
     def snapshot(self) -> Any:
-        giver = self.download and self.download.source
-        return [self.question, self.target, self.target_hash, self.source, giver, min(self.attempts, _LOYALTY), self.early.snapshot()]
+        sender = self.download and self.download.source
+        return [self.request, self.target, self.target_hash, self.source, sender, min(self.attempts, _LOYALTY), self.early.snapshot()]
 
     def add(self, chunk: Entries) -> bool:
         """Take entries, if they are the next ones."""
@@ -180,18 +180,18 @@ class Transfer:
         return running == self.target_hash
 
 
-class Giving:
+class Upload:
     """A checkpoint that is being sent to another replica.
 
-    `question`: the last request received; `place`: the cursor of the next chunk, None after the
+    `request`: the last request received; `place`: the cursor of the next chunk, None after the
     last one; `ahead`: the chunks that were sent since the cursor that the request names, each as
     the cursor after it and its size; `arrived`: the bytes of those before; `sent_ns`: when the last
     one was sent. A retransmitted request restarts the sending at its cursor.
     """
 
-    def __init__(self, question: FetchCheckpoint) -> None:
-        self.question = question
-        self.place: bytes | None = question.place
+    def __init__(self, request: FetchCheckpoint) -> None:
+        self.request = request
+        self.place: bytes | None = request.place
         self.ahead: deque[tuple[bytes | None, int]] = deque()
         self.arrived = self.sent_ns = 0
 
@@ -202,20 +202,20 @@ class Giving:
             return False
         return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
 
-    def follow(self, question: FetchCheckpoint) -> bool:
+    def follow(self, request: FetchCheckpoint) -> bool:
         """Take a request that acknowledges a chunk that was sent. False for any other request, such as a retransmission."""
-        is_of_this = (question.position, question.hash) == (self.question.position, self.question.hash)
-        count = next((count for count, (place, _) in enumerate(self.ahead, 1) if place == question.place), 0)
+        is_of_this = (request.position, request.hash) == (self.request.position, self.request.hash)
+        count = next((count for count, (cursor, _) in enumerate(self.ahead, 1) if cursor == request.place), 0)
         if not is_of_this or not count:
             return False
         for _ in range(count):
             self.arrived += self.ahead.popleft()[1]
-        self.question = question
+        self.request = request
         return True
 
     def begin(self, position: int, summary: bytes) -> None:
         """Begin with this checkpoint: the one that was asked for is gone, or none was named."""
-        self.question = FetchCheckpoint(position, summary, b"", self.question.room)
+        self.request = FetchCheckpoint(position, summary, b"", self.request.room)
         self.place = b""
         self.ahead.clear()
         self.arrived = 0
@@ -252,21 +252,21 @@ class StateTransfer(Part):
         self.repairs = 0
         self.checkpoints_installed = 0
         self.asked_again = 0
-        self.given: dict[Address, Giving] = {}
+        self.given: dict[Address, Upload] = {}
         self._deferred: dict[Address, FetchCheckpoint] = {}  # requests that wait for the commit of a checkpoint
         self._asked_at_ns: dict[Address, int] = {}
         self._gave_at = 0  # how many operations there were when the last chunk was sent
-        self._rests_until_ns = 0
+        self._paused_until_ns = 0
         self._on_complete = on_complete
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
-        self._patience_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
+        self._chunk_timeout_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
         self._asked_ns: dict[Address, int] = {}  # when each replica was first asked for the next chunk
         self._max_bytes = shared.config.limits.max_transfer_bytes
         self.handlers = {
             Entries: self.on_entries,
             CheckpointChunk: self.on_checkpoint_chunk,
-            Fetch: self._on_question,
-            FetchCheckpoint: self._on_question,
+            Fetch: self._on_fetch_request,
+            FetchCheckpoint: self._on_fetch_request,
         }
         self.timers = {"fetch": self.on_timer, "give": self._give}
 
@@ -304,8 +304,8 @@ class StateTransfer(Part):
     def _ask(self, transfer: Transfer) -> None:
         """Ask for the next chunk; the timer asks another replica if nothing comes."""
         self._asked_ns.setdefault(transfer.source, self.port.now_ns)
-        self.port.send(transfer.source, transfer.question)
-        self.port.set_timer("fetch", self._patience_ns + self.port.random.randrange(self._patience_ns // 4 + 1))
+        self.port.send(transfer.source, transfer.request)
+        self.port.set_timer("fetch", self._chunk_timeout_ns + self.port.random.randrange(self._chunk_timeout_ns // 4 + 1))
 
     def _ask_for_next(self, transfer: Transfer, source: Address) -> None:
         """Ask for the next chunk, with a timeout that follows from how long `source` took for this one.
@@ -314,19 +314,21 @@ class StateTransfer(Part):
         """
         now_ns = self.port.now_ns
         took_ns = now_ns - self._asked_ns.get(source, now_ns)
-        self._be_patient(max(_PATIENCE * took_ns, self._patience_ns - self._patience_ns // 64))  # shrink slowly: chunks come in bursts
+        self._set_chunk_timeout(
+            max(_TIMEOUT_FACTOR * took_ns, self._chunk_timeout_ns - self._chunk_timeout_ns // 64)
+        )  # shrink slowly: chunks come in bursts
         self._asked_ns = {}
         self._ask(transfer)
 
-    def _be_patient(self, patience_ns: int) -> None:
-        self._patience_ns = max(self._retransmit_ns, min(patience_ns, _MAX_PATIENCE * self._retransmit_ns))
+    def _set_chunk_timeout(self, timeout_ns: int) -> None:
+        self._chunk_timeout_ns = max(self._retransmit_ns, min(timeout_ns, _MAX_TIMEOUT * self._retransmit_ns))
 
     def on_timer(self) -> None:
         """After a timeout, ask the next replica, and wait longer for it."""
         assert self.current is not None
         self.asked_again += 1
         self.current.attempts += 1
-        self._be_patient(max(self._patience_ns, min(2 * self._patience_ns, _MAX_PATIENCE_UNSEEN * self._retransmit_ns)))
+        self._set_chunk_timeout(max(self._chunk_timeout_ns, min(2 * self._chunk_timeout_ns, _MAX_UNMEASURED_TIMEOUT * self._retransmit_ns)))
         self.current.source = self._next_peer(self.current.source)
         self._ask(self.current)
 
@@ -355,7 +357,7 @@ class StateTransfer(Part):
         state = self.state
         entries = entries[max(0, state.committed + 1 - first) :]
         while entries:
-            part, entries = entries[: (most := state.affordable(len(entries)))], entries[most:]
+            part, entries = entries[: (limit := state.affordable(len(entries)))], entries[limit:]
             last = state.committed + len(part)
             self.adopt(state.committed, part)  # commits a configuration that others follow
             state.commit_up_to(last, in_view=False)
@@ -366,7 +368,7 @@ class StateTransfer(Part):
             self._take_chunk(source, chunk)
 
     def _wanted_chunk(self) -> FetchCheckpoint | None:
-        return None if self.current is None or self.current.download is None else self.current.download.question
+        return None if self.current is None or self.current.download is None else self.current.download.request
 
     def _take_chunk(self, source: Address, message: CheckpointChunk) -> None:
         """Take a chunk if it is the next one; with the last one, our log begins with the checkpoint."""
@@ -431,7 +433,7 @@ class StateTransfer(Part):
 
     # The sender's part
 
-    def _on_question(self, source: Address, message: Fetch | FetchCheckpoint) -> None:
+    def _on_fetch_request(self, source: Address, message: Fetch | FetchCheckpoint) -> None:
         """A replica that is not in service answers only a rescue: one that counts as lost may have the last copy of the state."""
         if isinstance(message, Fetch) and (self.group.in_service or message.uncommitted):
             self.on_fetch(source, message)
@@ -467,46 +469,46 @@ class StateTransfer(Part):
                 return self.group.ignore("asks for a checkpoint that is not here")
             self._deferred[source] = message
             return None
-        giving = self.given.get(source)
+        upload = self.given.get(source)
         # After the longest wait, no chunk is in flight any more: it was lost, or other replicas have sent it since.
-        if giving is None or self.port.now_ns - giving.sent_ns > _MAX_PATIENCE * self._retransmit_ns or not giving.follow(message):
-            self.given[source] = Giving(message)
+        if upload is None or self.port.now_ns - upload.sent_ns > _MAX_TIMEOUT * self._retransmit_ns or not upload.follow(message):
+            self.given[source] = Upload(message)
         return self._give()
 
     def _give(self) -> None:
         """Send the next chunk that is due. If operations are arriving, pause between chunks."""
-        destination = next((replica for replica, giving in self.given.items() if giving.is_due), None)
+        destination = next((replica for replica, upload in self.given.items() if upload.is_due), None)
         if destination is None:
             return None
         began_ns = self.port.now_ns
-        if began_ns < self._rests_until_ns and self.state.operations != self._gave_at:
-            return self.port.set_timer("give", self._rests_until_ns - began_ns)
-        self.given[destination] = giving = self.given.pop(destination)
-        self._send_chunk(destination, giving)
+        if began_ns < self._paused_until_ns and self.state.operations != self._gave_at:
+            return self.port.set_timer("give", self._paused_until_ns - began_ns)
+        self.given[destination] = upload = self.given.pop(destination)
+        self._send_chunk(destination, upload)
         self._gave_at = self.state.operations
-        self._rests_until_ns = self.port.now_ns + _SHARE * min(self.port.now_ns - began_ns, _CHUNK_NS)
-        if any(giving.is_due for giving in self.given.values()):
+        self._paused_until_ns = self.port.now_ns + _SHARE * min(self.port.now_ns - began_ns, _CHUNK_NS)
+        if any(upload.is_due for upload in self.given.values()):
             self.port.set_timer("give", 1)
         return None
 
-    def _send_chunk(self, destination: Address, giving: Giving) -> None:
+    def _send_chunk(self, destination: Address, upload: Upload) -> None:
         """Send the next chunk. If the checkpoint is not ready for reading, do a step of that preparation instead."""
         state = self.state
-        checkpoint = state.checkpoints.at(giving.question.position, giving.question.hash)
+        checkpoint = state.checkpoints.at(upload.request.position, upload.request.hash)
         if checkpoint is None:
             checkpoint = state.checkpoint
             assert checkpoint is not None
-            giving.begin(checkpoint.position, checkpoint.hash)
-        assert giving.place is not None
+            upload.begin(checkpoint.position, checkpoint.hash)
+        assert upload.place is not None
         self._keep_for(destination, checkpoint.position)
-        room = max(1, min(giving.question.room, self._max_bytes // 2, _MAX_CHUNK_BYTES))
+        max_bytes = max(1, min(upload.request.room, self._max_bytes // 2, _MAX_CHUNK_BYTES))
         try:
-            chunk = state.checkpoints.read(destination, checkpoint, giving.place, room)
+            chunk = state.checkpoints.read(destination, checkpoint, upload.place, max_bytes)
         except (msgspec.DecodeError, UnicodeDecodeError):
             del self.given[destination]
             return self.group.ignore("asks for a place that is in no checkpoint")
         if chunk is not None:
-            giving.sent(chunk, self.port.now_ns)
+            upload.sent(chunk, self.port.now_ns)
             self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.life))
         return None
 
@@ -524,11 +526,11 @@ class StateTransfer(Part):
     def _release(self) -> None:
         """Stop keeping entries and checkpoints for replicas that have not asked for a long time, or need too much memory."""
         log, kept_after = self.state.log, self.state.checkpoints.kept_after
-        most = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
+        limit = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
         for replica, asked_ns in list(self._asked_at_ns.items()):
             position = max(kept_after.get(replica, log.last), log.start)  # we may have fetched a later checkpoint ourselves
             kept = log.size - log.size_at(position) + _KEPT_ENTRY_BYTES * (log.last - position)
-            if kept > most or self.port.now_ns - asked_ns > 2 * _MAX_PATIENCE * self._retransmit_ns:
+            if kept > limit or self.port.now_ns - asked_ns > 2 * _MAX_TIMEOUT * self._retransmit_ns:
                 del self._asked_at_ns[replica]
                 self.given.pop(replica, None)
                 self.state.checkpoints.release(replica)
@@ -544,8 +546,8 @@ class StateTransfer(Part):
 
     def snapshot(self) -> Any:
         given = [
-            [replica, giving.question, giving.place, list(giving.ahead), min(giving.arrived, _AHEAD_BYTES)]
-            for replica, giving in self.given.items()
+            [replica, upload.request, upload.place, list(upload.ahead), min(upload.arrived, _AHEAD_BYTES)]
+            for replica, upload in self.given.items()
         ]
         return [self.copied_from, self.current and self.current.snapshot(), given, list(self._deferred.items())]
 

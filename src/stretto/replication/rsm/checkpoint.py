@@ -57,8 +57,8 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_piece = msgspec.msgpack.Decoder(Piece).decode
-_decode_place = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, le=_GROUPS)], bytes]).decode
+_decode_segment = msgspec.msgpack.Decoder(Piece).decode
+_decode_cursor = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, le=_GROUPS)], bytes]).decode
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -89,7 +89,19 @@ class Checkpoint:
     `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole.
     """
 
-    __slots__ = ("_former_sessions", "_groups", "_last", "_machine", "_sessions", "hash", "head", "is_read", "noted", "outcome", "position")
+    __slots__ = (
+        "_groups",
+        "_last",
+        "_machine",
+        "_previous_sessions",
+        "_sessions",
+        "hash",
+        "head",
+        "is_read",
+        "noted",
+        "outcome",
+        "position",
+    )
 
     def __init__(
         self, position: int, summary: bytes, outcome: int, head: Head, sessions: SessionTable, machine: Past, *, is_read: bool
@@ -101,7 +113,7 @@ class Checkpoint:
         self.is_read = is_read
         self._machine = machine
         self._sessions = sessions
-        self._former_sessions: dict[int, SessionRecord] = {}
+        self._previous_sessions: dict[int, SessionRecord] = {}
         self._groups: list[list[tuple[int, SessionRecord]]] = []
         self._last: tuple[Cut, bytes, bytes | None] | None = None  # a segment that has been returned only in part
 
@@ -113,7 +125,7 @@ class Checkpoint:
         replaced = [(session, undo)] if isinstance(undo, SessionRecord) else undo or ()
         for name, record in replaced:
             if record.position <= self.position:
-                self._former_sessions[name] = record
+                self._previous_sessions[name] = record
 
     def forget(self, machine_undos: Sequence[Undo]) -> None:
         """Forget the last noted entry, which is being rolled back."""
@@ -129,36 +141,36 @@ class Checkpoint:
         cut = _decode_cut(place) if place else Cut(b"")
         key = Cut(cut.piece, 0, cut.room if cut.offset else room)
         if self._last is not None and self._last[0] == key:
-            _, piece, following = self._last
+            _, segment, following = self._last
         else:
-            content, following = self._read_piece(cut.piece, key.room)
+            content, following = self._read_segment(cut.piece, key.room)
             if content is None:
                 return b"", place
-            piece = _encode(content)
+            segment = _encode(content)
         end = cut.offset + 2 * room
-        if end < len(piece):
-            self._last = (key, piece, following)
-            return piece[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
+        if end < len(segment):
+            self._last = (key, segment, following)
+            return segment[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
         self._last = None
-        rest = piece[cut.offset :] or piece  # empty data would mean "not ready"; a reader beyond the end fails to decode this
+        rest = segment[cut.offset :] or segment  # empty data would mean "not ready"; a reader beyond the end fails to decode this
         return rest, None if following is None else _encode(Cut(following))
 
-    def _read_piece(self, place: bytes, room: int) -> tuple[Piece | None, bytes | None]:
+    def _read_segment(self, cursor: bytes, max_bytes: int) -> tuple[Piece | None, bytes | None]:
         if not self._groups:
             self._group_sessions()
-        group, inner = _decode_place(place) if place else (0, b"")
-        head = None if place else self.head
+        group, inner = _decode_cursor(cursor) if cursor else (0, b"")
+        head = None if cursor else self.head
         sessions: list[tuple[int, SessionRecord]] = []
         while group < _GROUPS:
-            if room <= 0:
+            if max_bytes <= 0:
                 return Piece(head, sessions, b""), _encode((group, b""))
             if more := [(name, self._without_texts(record)) for name, record in self._groups[group]]:
-                room -= sum(_SESSION_BYTES + sum(map(len, record.results)) for _, record in more)
+                max_bytes -= sum(_SESSION_BYTES + sum(map(len, record.results)) for _, record in more)
                 sessions += sorted(more)
             group += 1
-        machine, following = self._machine.read(inner, max(room, 1))
+        machine, following = self._machine.read(inner, max(max_bytes, 1))
         if following == inner:
-            return None, place
+            return None, cursor
         return Piece(head, sessions, machine), None if following is None else _encode((group, following))
 
     def _without_texts(self, record: SessionRecord) -> SessionRecord:
@@ -180,7 +192,7 @@ class Checkpoint:
         """Group the sessions as they were at the checkpoint. A session that was used since has a record with a later position."""
         unchanged = {name: record for name, record in self._sessions.records.items() if record.position <= self.position}
         self._groups = [[] for _ in range(_GROUPS)]
-        for name, record in (unchanged | self._former_sessions).items():
+        for name, record in (unchanged | self._previous_sessions).items():
             self._groups[name % _GROUPS].append((name, record))
 
 
@@ -196,7 +208,7 @@ class Assembly:
         if following is not None and _decode_cut(following).offset:
             return None
         whole, self._begun = self._begun, bytearray()
-        return _decode_piece(whole)
+        return _decode_segment(whole)
 
 
 class Arrival:
@@ -212,10 +224,10 @@ class Arrival:
     def add(self, data: bytes, following: bytes | None) -> None:
         """Take the next bytes; `following`: the cursor after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
-        piece = self._assembly.add(data, following)
-        if piece is None:
+        segment = self._assembly.add(data, following)
+        if segment is None:
             return
-        self.head = piece.head or self.head
-        self.sessions += piece.sessions
-        if piece.machine:
-            self.machine.add(piece.machine)
+        self.head = segment.head or self.head
+        self.sessions += segment.sessions
+        if segment.machine:
+            self.machine.add(segment.machine)

@@ -37,15 +37,15 @@ takes less than a millisecond. Larger commits make larger steps, so that the wor
 _BYTES_AT_ONCE = 1_024
 """The bytes of newly replaced data for which a step drops one more operation, so that memory is freed as fast as it is taken."""
 
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 """The bytes of a chunk of a checkpoint that is read at once."""
 
 
-def doubled(least: int, most: int) -> int:
-    """Double `least` as often as it stays within `most`. So each possible result divides the greater ones."""
-    while 2 * least <= most:
-        least *= 2
-    return least
+def doubled(base: int, limit: int) -> int:
+    """Double `base` as often as it stays within `limit`. So each possible result divides the greater ones."""
+    while 2 * base <= limit:
+        base *= 2
+    return base
 
 
 class Checkpoints:
@@ -156,8 +156,8 @@ class Checkpoints:
     def is_read_at(self, operations: int) -> bool:
         """Whether all replicas read the checkpoint after this number of operations as a whole."""
         interval = doubled(self._operations, self.size // BYTES_PER_OPERATION_READ)
-        former = operations - (len(self.effects.log.entry_at(self.effects.log.last).operations) or 1)
-        return self.effects.log.size >= self.due_bytes or operations // interval > former // interval
+        previous = operations - (len(self.effects.log.entry_at(self.effects.log.last).operations) or 1)
+        return self.effects.log.size >= self.due_bytes or operations // interval > previous // interval
 
     def add(self, checkpoint: Checkpoint, began_ns: int) -> None:
         """Add a checkpoint that has just been taken. `began_ns`: when taking it began."""
@@ -183,17 +183,17 @@ class Checkpoints:
             self.uncommitted.pop()
         self.schedule(operations)
 
-    def commit(self, position: int, former: int) -> bool:
+    def commit(self, position: int, previous: int) -> bool:
         """Keep the newest committed checkpoint, and the entries after the one before it. Returns whether there is a newer one.
 
-        The entries after `former` stay too: they have been committed just now, and their clients may not have been answered yet.
+        The entries after `previous` stay too: they have been committed just now, and their clients may not have been answered yet.
         """
         if not self.uncommitted or self.uncommitted[0].position > position:
             return False
         while self.uncommitted and self.uncommitted[0].position <= position:
             self.newest = self.uncommitted.pop(0)
             if self.newest is not self._extra:
-                self.droppable = max(self.droppable, min(self._last_regular, former))
+                self.droppable = max(self.droppable, min(self._last_regular, previous))
                 self._last_regular = self.newest.position
         self._extra = None
         self.has_work = True
@@ -226,12 +226,12 @@ class Checkpoints:
     def pieces(self) -> Iterator[StoredChunk]:
         """Yield all chunks of the newest checkpoint, if there is one."""
         checkpoint = self.newest
-        place: bytes | None = b""
-        while checkpoint is not None and place is not None:
-            piece = self.read("pieces", checkpoint, place, _PIECE_BYTES)
-            if piece is not None:
-                yield as_record(piece)
-                place = piece.following
+        cursor: bytes | None = b""
+        while checkpoint is not None and cursor is not None:
+            chunk = self.read("pieces", checkpoint, cursor, _CHUNK_BYTES)
+            if chunk is not None:
+                yield as_record(chunk)
+                cursor = chunk.following
         self.release("pieces")
 
     def release(self, who: Any) -> None:
@@ -260,10 +260,10 @@ class Checkpoints:
             self._follow(checkpoint, sys.maxsize)
         return followed
 
-    def _follow(self, checkpoint: Checkpoint, most: int) -> bool:
-        """Let a checkpoint note about `most` more operations. Returns whether it has reached the end of the log."""
+    def _follow(self, checkpoint: Checkpoint, limit: int) -> bool:
+        """Let a checkpoint note about `limit` more operations. Returns whether it has reached the end of the log."""
         last = self.effects.log.last
-        for position in range(checkpoint.noted + 1, self._reach(checkpoint.noted, last, most) + 1):
+        for position in range(checkpoint.noted + 1, self._reach(checkpoint.noted, last, limit) + 1):
             self.effects.tell(checkpoint, position)
         return checkpoint.noted == last
 
@@ -305,9 +305,9 @@ class Checkpoints:
         self.has_work = has_more or bool(self.readers or self._freed)
         return range(begin, self.without_undo), end
 
-    def _reach(self, position: int, last: int, most: int) -> int:
-        """The position about `most` operations after `position`, but not beyond `last`."""
-        while position < last and most > 0:
+    def _reach(self, position: int, last: int, limit: int) -> int:
+        """The position about `limit` operations after `position`, but not beyond `last`."""
+        while position < last and limit > 0:
             position += 1
-            most -= len(self.effects.log.entry_at(position).operations) or 1
+            limit -= len(self.effects.log.entry_at(position).operations) or 1
         return position

@@ -66,11 +66,11 @@ class Effects:
         It is a checksum (CRC-32) of the encoded results in order, computed on demand for many entries at once.
         """
         known = self.outcomes
-        place = bisect_right(known, position, key=itemgetter(0)) - 1
-        start, outcome = known[place]
+        index = bisect_right(known, position, key=itemgetter(0)) - 1
+        start, outcome = known[index]
         if start < position:
             outcome = digest_results(outcome, self.results[start - self.log.start : position - self.log.start])
-            known.insert(place + 1, (position, outcome))
+            known.insert(index + 1, (position, outcome))
             if len(known) > _MAX_OUTCOMES:
                 del known[1::2]  # thin out evenly: a replica that is behind asks about old positions
         return outcome
@@ -82,8 +82,8 @@ class Effects:
 
     def truncate(self, position: int) -> None:
         """Forget the results, times and outcomes after `position`, whose entries have been undone."""
-        for place in range(self.log.start + len(self.results), position, -1):
-            self.times.pop(place, None)
+        for index in range(self.log.start + len(self.results), position, -1):
+            self.times.pop(index, None)
         del self.results[position - self.log.start :]
         while self.outcomes[-1][0] > position:
             self.outcomes.pop()
@@ -97,22 +97,22 @@ class Effects:
         """Forget the entries up to `position`, which becomes the log's start."""
         start, outcome, time_ns = self.log.start, self.outcome_at(position), self.time_at(position)
         self.outcomes = [(position, outcome), *(known for known in self.outcomes if known[0] > position)]
-        for place in range(start, position):
-            self.times.pop(place, None)
+        for index in range(start, position):
+            self.times.pop(index, None)
         self.times[position] = time_ns
         for items in (self.results, self.machine_undos, self.session_undos):
             del items[: position - start]
         self.log.compact_to(position)
 
     def numbers_at(
-        self, sessions: SessionTable, life: bytes, position: int, requests: Sequence[Request], since: int
+        self, sessions: SessionTable, cluster_id: bytes, position: int, requests: Sequence[Request], since: int
     ) -> dict[tuple[int, int], int]:
         """The last request number of each slot that `requests` use, by the session table at `position` (committed or later).
 
         If the table does not have a session, its number is the last one that the log has after
         position `since`. So a request that was refused there, or that opened a session which was
         dropped again, is not appended once more. `sessions`: the table after the last entry;
-        `life`: the cluster ID.
+        `cluster_id`: the cluster ID.
         """
         log = self.log
         numbers = {}
@@ -120,13 +120,13 @@ class Effects:
             record = sessions.record_for(request)
             if record is not None:
                 numbers[slot(request)] = record.number
-        for place in range(log.last, position, -1):
-            undo = self.session_undos[place - log.start - 1]
+        for index in range(log.last, position, -1):
+            undo = self.session_undos[index - log.start - 1]
             if isinstance(undo, SessionRecord):
-                numbers[slot(log.entry_at(place))] = undo.number
+                numbers[slot(log.entry_at(index))] = undo.number
             elif undo is not None:
-                numbers.pop((session_name(life, log.hash_at(place)), 0), None)
-                numbers.pop(slot(log.entry_at(place)), None)
+                numbers.pop((session_name(cluster_id, log.hash_at(index)), 0), None)
+                numbers.pop(slot(log.entry_at(index)), None)
                 for session, dropped in undo:
                     numbers[session, 0] = dropped.number
                     numbers[OPEN_SESSION, dropped.opening.nonce] = dropped.opening.nonce

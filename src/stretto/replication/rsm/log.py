@@ -29,9 +29,9 @@ def chain(previous: bytes, request: Request) -> bytes:
     return summary.digest()
 
 
-def restored_hash(life: bytes, summary: bytes) -> bytes:
+def restored_hash(cluster_id: bytes, summary: bytes) -> bytes:
     """The hash at position 1 of a cluster that is restored from a previous cluster; `summary`: the last hash of the previous log."""
-    return blake2b(life + summary, digest_size=HASH_BYTES).digest()
+    return blake2b(cluster_id + summary, digest_size=HASH_BYTES).digest()
 
 
 class Log:

@@ -45,9 +45,9 @@ def identity(request: Request) -> tuple[int, int]:
 _HASH_BITS = 48
 
 
-def session_name(life: bytes, summary: bytes) -> int:
+def session_name(cluster_id: bytes, summary: bytes) -> int:
     """The name of the session that is opened at the position with this hash, in this cluster. It has 63 bits."""
-    return cluster_tag_of(life) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
+    return cluster_tag_of(cluster_id) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
 
 
 def cluster_tag_in(session: int) -> int:
@@ -55,9 +55,9 @@ def cluster_tag_in(session: int) -> int:
     return session >> _HASH_BITS
 
 
-def is_of_cluster(session: int, life: bytes) -> bool:
+def is_of_cluster(session: int, cluster_id: bytes) -> bool:
     """Whether a session, by its name, was opened in this cluster. Names of other clusters are mostly recognised, not always."""
-    return cluster_tag_in(session) == cluster_tag_of(life)
+    return cluster_tag_in(session) == cluster_tag_of(cluster_id)
 
 
 def share_cluster_tag(session: int, other: int) -> bool:

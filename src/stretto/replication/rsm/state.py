@@ -93,9 +93,9 @@ class ReplicatedState:
 
     # CPython's fast attribute access covers at most thirty attributes of an object; slots have no limit.
     __slots__ = (
+        "_batch",
         "_due",
         "_is_large",
-        "_news",
         "_parameters",
         "_repeats",
         "agreement",
@@ -149,7 +149,7 @@ class ReplicatedState:
         self.on_large_result: Callable[[bytes, bytes], None] | None = None
         self.events: list[tuple[int, MadeEvents]] = []
         self.keeps_events = self.has_batch = False
-        self._news = CommitBatch()
+        self._batch = CommitBatch()
         self._due = NEVER  # the first position whose commit calls `_settle`
         self.made_events: list[tuple[str, bytes]] = machine.events if isinstance(machine, PublishingMachine) else []
         self.configuration = Configuration(1, max_sessions, max_result_bytes=max_result_bytes)
@@ -284,11 +284,11 @@ class ReplicatedState:
         wanted = configuration_in(self.log.entry_at(self.log.last)) if self.is_sealed else None
         return None if wanted is None else wanted.membership
 
-    def _configure(self, former: int) -> None:
+    def _configure(self, previous: int) -> None:
         """Execute the configuration that is the last entry. It is committed, so this is not undone.
 
         After an upgrade, even one that has failed, the checkpoint here replaces the earlier log,
-        for all replicas and on disk: other code may not execute it alike. `former`: the previous
+        for all replicas and on disk: other code may not execute it alike. `previous`: the previous
         committed position; clients may still wait for the replies to later entries.
         """
         request = self.log.entry_at(self.log.last)
@@ -299,24 +299,24 @@ class ReplicatedState:
         machine, result, version = self.machine, b"", wanted.version
         if isinstance(machine, VersionedMachine):
             if version > machine.code_version:
-                self._news.newer_version = version
+                self._batch.newer_version = version
                 return
             result = machine.change_version(max(version, machine.version), self.time_ns, request.entropy)
             version = machine.version
             if self.made_events:
                 self.take_events()
                 self._commit_events()
-        self._news.configured.append(result)
+        self._batch.configured.append(result)
         self.attempted = max(self.attempted, wanted.version)
         is_upgrade = wanted.version > self.configuration.version
         if is_upgrade:
-            self.checkpoints.note_upgrade(former)
+            self.checkpoints.note_upgrade(previous)
         self._set_configuration(msgspec.structs.replace(wanted, version=version, skipped=None, membership=None))
         if wanted.membership is not None:
             self.membership = wanted.membership
         if wanted.skipped is not None:
             self.sessions.skip(*wanted.skipped, self.log.last, (SKIPPED,))
-            self._news.skipped.append(wanted.skipped)
+            self._batch.skipped.append(wanted.skipped)
         self.effects.results[-1] = (result,)
         self.checkpoints.release_all()  # earlier checkpoints become unreadable, since a configuration has no undo data
         was_to_be_read = self.checkpoint is not None and self.checkpoint.is_read  # and perhaps has not been yet
@@ -362,8 +362,8 @@ class ReplicatedState:
         self.rolled_back_from = max(self.rolled_back_from, self.log.last)
         removed = self.log.entries(position + 1)
         followed, effects = self.checkpoints.followed(), self.effects
-        for place in range(self.log.last, position, -1):
-            request = self.log.entry_at(place)
+        for undone in range(self.log.last, position, -1):
+            request = self.log.entry_at(undone)
             undos = effects.machine_undos.pop()
             for undo in reversed(undos):
                 self.machine.undo(undo)
@@ -412,19 +412,19 @@ class ReplicatedState:
     def commit_up_to(self, position: int, *, in_view: bool = True) -> None:
         """Commit the entries up to `position`: they are not undone any more. `in_view`: see `committed_in_view`."""
         assert self.committed <= position <= self.log.last
-        former = self.committed
+        previous = self.committed
         if in_view:
             self.committed_in_view = position
-        if position == former:
+        if position == previous:
             return
         checkpoints, replaced = self.checkpoints, 0
         if not self._is_large:
-            self.effects.machine_undos[former - self.log.start : position - self.log.start] = [()] * (position - former)
+            self.effects.machine_undos[previous - self.log.start : position - self.log.start] = [()] * (position - previous)
         else:
             undos = self.effects.machine_undos[-1]
             if undos:  # estimate from one operation, a different one each time
                 weight = cast(LargeMachine, self.machine).weight(undos[position % len(undos)])
-                replaced = weight * len(undos) * (position - former)
+                replaced = weight * len(undos) * (position - previous)
                 checkpoints.replaced += replaced
             if checkpoints.replaced >= checkpoints.max_replaced:
                 checkpoints.due_operations = self.operations + 1
@@ -432,20 +432,20 @@ class ReplicatedState:
         if self.persist is not None:
             self.persist(Committed(position, self.committed_in_view))
         if position >= self._due:
-            self._settle(former)
+            self._settle(previous)
         if self.persist is not None:  # a configuration has its result only now
             self.persist(Outcome(self.outcome_at(position)))
         if checkpoints.has_work:
-            self._relieve(former, replaced)
+            self._relieve(previous, replaced)
 
-    def _settle(self, former: int) -> None:
+    def _settle(self, previous: int) -> None:
         """Add newly committed events, a configuration and checkpoints to the commit batch. The commit after `watch` also comes here."""
         self.has_batch = True
         self._commit_events()
         if self.is_sealed and self.committed == self.log.last:
-            self._configure(former)
-        if self.checkpoints.commit(self.committed, former):
-            self._news.checkpoint = True
+            self._configure(previous)
+        if self.checkpoints.commit(self.committed, previous):
+            self._batch.checkpoint = True
             if self.on_checkpoint is not None:
                 self.on_checkpoint()
         waiting = [position for position, _ in self.events[:1]] + [checkpoint.position for checkpoint in self.checkpoints.uncommitted[:1]]
@@ -454,7 +454,7 @@ class ReplicatedState:
     def _commit_events(self) -> None:
         count = bisect_right(self.events, self.committed, key=itemgetter(0))
         if self.keeps_events:
-            self._news.events.extend(self.events[:count])
+            self._batch.events.extend(self.events[:count])
         del self.events[:count]
 
     def watch(self) -> None:
@@ -463,8 +463,8 @@ class ReplicatedState:
 
     def take_news(self) -> CommitBatch:
         """Return the commit batch, and start an empty one."""
-        news, self._news, self.has_batch = self._news, CommitBatch(), False
-        return news
+        batch, self._batch, self.has_batch = self._batch, CommitBatch(), False
+        return batch
 
     # Checkpoints
 
@@ -517,10 +517,10 @@ class ReplicatedState:
         head = Head(self.time_ns, self.operations, log.size, self.configuration, self.attempted, self.membership)
         return Checkpoint(log.last, log.last_hash, self.outcome_at(log.last), head, self.sessions, past_of(self.machine), is_read=is_read)
 
-    def _relieve(self, former: int, replaced: int) -> None:
-        """Drop some old entries and undo data: more than was committed since `former`, and more still if `replaced` is large."""
+    def _relieve(self, previous: int, replaced: int) -> None:
+        """Drop some old entries and undo data: more than was committed since `previous`, and more still if `replaced` is large."""
         log = self.log
-        operations = sum(len(entry.operations) for entry in log.entries(max(former, log.start) + 1, self.committed))
+        operations = sum(len(entry.operations) for entry in log.entries(max(previous, log.start) + 1, self.committed))
         undone, end = self.checkpoints.relieve(operations, replaced)
         self.effects.drop_undos(undone)
         if end > log.start:
@@ -569,9 +569,9 @@ class ReplicatedState:
         self.effects = Effects(self.log, head.time_ns, outcome)
         checkpoint = Checkpoint(position, summary, outcome, head, self.sessions, past_of(self.machine), is_read=is_read)
         self.checkpoints.begin(self.effects, checkpoint, size)
-        self._news.checkpoint |= is_read
-        self._news.installed = position
-        self._news.events.clear()
+        self._batch.checkpoint |= is_read
+        self._batch.installed = position
+        self._batch.events.clear()
         self.has_batch = True
 
     def begin_with(self, life: bytes, records: Iterable[Message]) -> None:
@@ -582,19 +582,19 @@ class ReplicatedState:
         """
         assert self.log.last == 0
         sessions, operations, _, result_bytes = self._parameters
-        former = ReplicatedState(self.machine, sessions, operations, True, result_bytes)  # the log of another protocol may have repeats
-        former.begin_life(life)
+        previous = ReplicatedState(self.machine, sessions, operations, True, result_bytes)  # the log of another protocol may have repeats
+        previous.begin_life(life)
         for record in records:
-            former.replay(record)
-            if newer := former.take_news().newer_version:
+            previous.replay(record)
+            if newer := previous.take_news().newer_version:
                 raise msgspec.DecodeError(f"it is of version {newer} of the service, which this code does not know")
         if isinstance(self.machine, RestoredMachine):
-            self.machine.restored(former.time_ns, int.from_bytes(self.life))
-        head = Head(former.time_ns, 1, 0, msgspec.structs.replace(former.configuration, memory_alarm=False), former.attempted)
-        self._begin_after(1, restored_hash(self.life, former.log.last_hash), 0, head, former.checkpoints.size)
+            self.machine.restored(previous.time_ns, int.from_bytes(self.life))
+        head = Head(previous.time_ns, 1, 0, msgspec.structs.replace(previous.configuration, memory_alarm=False), previous.attempted)
+        self._begin_after(1, restored_hash(self.life, previous.log.last_hash), 0, head, previous.checkpoints.size)
         if self.persist is not None:
-            for piece in self.pieces():
-                self.persist(piece)
+            for chunk in self.pieces():
+                self.persist(chunk)
 
     def pieces(self) -> Iterator[StoredChunk]:
         return self.checkpoints.pieces()

@@ -36,7 +36,7 @@ class ConfigBarrier:
         self.ends: dict[Membership, StartView] = {}
         self._shared = shared
         self._group = shared.group
-        self._places = shared.config.places
+        self._host_ports = shared.config.places
 
     def sealed(
         self, merged: Sequence[Request], base: int, base_hash: bytes, votes: Mapping[int, DoViewChange], voters: Sequence[int]
@@ -93,9 +93,9 @@ class ConfigBarrier:
         entry = Request(self._group.index, CONFIGURATION, self._group.view, time_ns, self._shared.port.random.getrandbits(32), ())
         membership = configuration.membership
         if membership is not None:
-            now = dict(zip(self._places, self._group.incarnations, strict=True))
+            now = dict(zip(self._host_ports, self._group.incarnations, strict=True))
             known = zip(membership.replicas, membership.incarnations, strict=True)
-            incarnations = tuple(now.get(place, incarnation) for place, incarnation in known)
+            incarnations = tuple(now.get(host_port, incarnation) for host_port, incarnation in known)
             membership = msgspec.structs.replace(membership, position=position, hash=chain(summary, entry), incarnations=incarnations)
             configuration = msgspec.structs.replace(configuration, membership=membership)
         return msgspec.structs.replace(entry, operations=(_encode(configuration),))
@@ -131,8 +131,8 @@ class ConfigBarrier:
             self.ending = (membership, {})
         if membership is not None:
             leaders, brought_by = self.ending[1], state.log.entry_at(state.log.last).number % group.n
-            if self._places[brought_by] in membership.replicas:
-                leaders.setdefault(brought_by, membership.incarnations[membership.replicas.index(self._places[brought_by])])
+            if self._host_ports[brought_by] in membership.replicas:
+                leaders.setdefault(brought_by, membership.incarnations[membership.replicas.index(self._host_ports[brought_by])])
             leaders[group.leader] = leader_incarnation
 
     def may_commit(self, entered: dict[int, int]) -> bool:
@@ -144,12 +144,12 @@ class ConfigBarrier:
         if membership is None:
             return True
         voters = self._group.current_voters
-        is_kept = any(self._places[member] in membership.replicas for member in voters(entered))
+        is_kept = any(self._host_ports[member] in membership.replicas for member in voters(entered))
         return is_kept and self._may_end_epoch(voters(leaders | entered), membership)
 
     def _may_end_epoch(self, members: Sequence[int], membership: Membership) -> bool:
         """Whether enough of these members stay to end the epoch if they have its log."""
-        staying = [member for member in members if self._places[member] in membership.replicas]
+        staying = [member for member in members if self._host_ports[member] in membership.replicas]
         return len(staying) >= needed_to_end(self._group.n, len(membership.replicas))
 
 

@@ -53,10 +53,10 @@ class FailureDetector(Part):
         self._timeout_ns = config.timeouts.ns("leader_timeout")
         self._heard_ns: dict[int, int] = {}
         self._busy_ns: dict[int, int] = {}  # when each member last said that it is busy
-        self._has_little_room: dict[int, bool] = {}  # what it said of its disk then
+        self._is_low_on_space: dict[int, bool] = {}  # what it said of its disk then
         self._leader_heard_ns = self._began_ns = self.port.now_ns
         self._behind_at, self._behind_ns = -1, 0  # our last committed position that the leader's was beyond, and since when
-        self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_notice}
+        self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_exit_notification}
         self.timers = {"leader": self.on_leader_timer}
 
     def begin_view(self) -> None:
@@ -64,7 +64,7 @@ class FailureDetector(Part):
         now = self.port.now_ns
         self._heard_ns = dict.fromkeys(range(self.group.n), now)
         self._busy_ns = {}
-        self._has_little_room = {}
+        self._is_low_on_space = {}
         self._leader_heard_ns = self._began_ns = now
         if self.group.is_leader:
             self.give_up_waiting_for(self.unresponsive)
@@ -106,12 +106,12 @@ class FailureDetector(Part):
             self.group.note_alive(source)
         if source in self._heard_ns:
             self.hear(source)
-            self._busy_ns[source], self._has_little_room[source] = self.port.now_ns, message.has_little_room
+            self._busy_ns[source], self._is_low_on_space[source] = self.port.now_ns, message.has_little_room
         if source == self.group.leader:
             self.on_heartbeat()
         return self._on_busy(source)
 
-    def on_notice(self, source: Address, message: Ended) -> None:
+    def on_exit_notification(self, source: Address, message: Ended) -> None:
         """A member's process has exited, or is leaving: notify all parts."""
         group = self.group
         if source == group.index:
@@ -160,7 +160,7 @@ class FailureDetector(Part):
         if self.port.room_bytes is None or self._began_ns > since:
             return False
         takes_none = self.port.room_bytes == 0
-        roomier = [peer for peer in self.group.peers if not self.is_busy(peer) or (takes_none and self._has_little_room[peer])]
+        roomier = [peer for peer in self.group.peers if not self.is_busy(peer) or (takes_none and self._is_low_on_space[peer])]
         return sum(self.heard_since(peer, since) for peer in roomier) >= self.group.quorums.majority
 
     def give_up_waiting_for(self, followers: Iterable[int]) -> None:
@@ -239,7 +239,7 @@ class FailureDetector(Part):
             "leader_silent": self._leader_heard_ns <= silent_since,
             "heard": sorted(peer for peer, heard_ns in self._heard_ns.items() if heard_ns >= silent_since),
             "busy": [peer for peer in sorted(self._busy_ns) if self.is_busy(peer)],
-            "has_little_room": sorted(self._has_little_room.items()),
+            "has_little_room": sorted(self._is_low_on_space.items()),
             "suspects": sorted(self.suspects.items()),
             "unresponsive": sorted(self.unresponsive),
         }

@@ -80,7 +80,7 @@ def hash_after(summary: bytes, entries: Iterable[Request]) -> bytes:
 
 def has_hash(vote: DoViewChange, position: int, summary: bytes) -> bool:
     """Whether a vote's log has that hash at `position`. Positions before the one that the voter knows to be committed do not count."""
-    return dict([(vote.committed, vote.committed_hash), *((place, at) for place, (at, _) in _hashed(vote))]).get(position) == summary
+    return dict([(vote.committed, vote.committed_hash), *((index, at) for index, (at, _) in _hashed(vote))]).get(position) == summary
 
 
 def with_others(merged: Iterable[Request], votes: Mapping[int, DoViewChange], numbers: Mapping[tuple[int, int], int]) -> list[Request]:

@@ -25,7 +25,7 @@ MANY = 10
 """The number of multicasts that a peer must receive, while this replica receives none, to rule out chance loss."""
 
 
-class Told(NamedTuple):
+class Report(NamedTuple):
     """The last report of a member that changed our comparison with it.
 
     - `theirs`, `own`: how many multicasts the member, and we, had received;
@@ -39,11 +39,11 @@ class Told(NamedTuple):
     is_doubted: bool = False
 
 
-class Hearing(Part):
+class MulticastHealth(Part):
     """The part of a replica that detects that it receives no multicasts.
 
-    - `told`: by member, the report with which our count is compared;
-    - `deaf_at`: our count when we noticed that no multicast comes. Once the count changes,
+    - `reports`: by member, the report with which our count is compared;
+    - `lost_at`: our count when we noticed that no multicast comes. Once the count changes,
       multicast works again.
 
     If its host has no multicast group, a replica reports nothing and never detects a failure.
@@ -51,8 +51,8 @@ class Hearing(Part):
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self.told: dict[Address, Told] = {}
-        self.deaf_at: int | None = None
+        self.reports: dict[Address, Report] = {}
+        self.lost_at: int | None = None
         self.handlers = {Heard: self.on_heard}
         self.timers = {"hearing": self.on_timer}
 
@@ -65,7 +65,7 @@ class Hearing(Part):
         multicasts = self.port.multicasts
         assert multicasts is not None
         self.port.set_timer("hearing", INTERVAL_NS)
-        if multicasts == self.deaf_at:
+        if multicasts == self.lost_at:
             self.port.join_group()
         if self.group.in_service:
             self.group.send_to_peers(Heard(self.group.incarnations, multicasts))
@@ -75,21 +75,21 @@ class Hearing(Part):
         own, theirs = self.port.multicasts, message.multicasts
         if own is None:
             return self.group.ignore("multicasts, which we do not count")
-        now_ns, former = self.port.now_ns, self.told.get(source)
-        was_started_again = former is not None and theirs < former.theirs
-        has_waited = former is not None and now_ns - former.at_ns < INTERVAL_NS // 2  # reports queued up while we were paused
-        if former is None or own != former.own or was_started_again or has_waited:
-            self.told[source] = Told(theirs, own, now_ns)
-        elif theirs - former.theirs >= MANY:
-            self.told[source] = Told(theirs, own, now_ns, is_doubted=True)
-            if former.is_doubted:
-                self._hear_nothing(source, own)
+        now_ns, previous = self.port.now_ns, self.reports.get(source)
+        was_started_again = previous is not None and theirs < previous.theirs
+        has_waited = previous is not None and now_ns - previous.at_ns < INTERVAL_NS // 2  # reports queued up while we were paused
+        if previous is None or own != previous.own or was_started_again or has_waited:
+            self.reports[source] = Report(theirs, own, now_ns)
+        elif theirs - previous.theirs >= MANY:
+            self.reports[source] = Report(theirs, own, now_ns, is_doubted=True)
+            if previous.is_doubted:
+                self._on_multicast_lost(source, own)
         return None
 
-    def _hear_nothing(self, source: Address, own: int) -> None:
+    def _on_multicast_lost(self, source: Address, own: int) -> None:
         """Multicasts come to `source`, and not to us."""
-        if own != self.deaf_at:
-            self.deaf_at = own
+        if own != self.lost_at:
+            self.lost_at = own
             self.port.report("hears no multicast", heard_by=source)
         if self.group.is_leader and self.group.accepting:
             self.shared.want_view("the leader hears no multicast", leader=source)
@@ -97,8 +97,8 @@ class Hearing(Part):
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `hears_multicast`: whether multicasts reach this replica as they reach the others."""
         multicasts = self.port.multicasts
-        return {} if multicasts is None else {"hears_multicast": multicasts != self.deaf_at}
+        return {} if multicasts is None else {"hears_multicast": multicasts != self.lost_at}
 
     def snapshot(self) -> Any:
-        is_recent = {member: self.port.now_ns - told.at_ns < INTERVAL_NS // 2 for member, told in self.told.items()}
-        return [[(member, told._replace(at_ns=0), is_recent[member]) for member, told in sorted(self.told.items())], self.deaf_at]
+        is_recent = {member: self.port.now_ns - report.at_ns < INTERVAL_NS // 2 for member, report in self.reports.items()}
+        return [[(member, report._replace(at_ns=0), is_recent[member]) for member, report in sorted(self.reports.items())], self.lost_at]

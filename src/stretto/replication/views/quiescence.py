@@ -105,7 +105,7 @@ class Quiescence(Part):
         self.answered = set()
         self.port.set_timer("rest", OFFER_NS)
         group.send_to_peers(Quiesce(group.incarnations, group.view, self.state.log.last))
-        return self._rest() if group.quiescent else self._rest_if_all_do()
+        return self._quiesce() if group.quiescent else self._quiesce_if_all_have()
 
     def on_quiesce(self, source: Address, message: Quiesce) -> None:
         """Count a follower's reply; or, as a follower, take the leader's offer."""
@@ -117,18 +117,18 @@ class Quiescence(Part):
             self.detector.on_heartbeat()
             self.port.send(source, Quiesce(group.incarnations, group.view, message.position))
             self.port.set_timer("rest", QUIESCENT_TIMEOUT_NS)
-            self._rest()
+            self._quiesce()
         elif self._offers:
             self.answered.add(source)
-            self._rest_if_all_do()
+            self._quiesce_if_all_have()
 
-    def _rest_if_all_do(self) -> None:
+    def _quiesce_if_all_have(self) -> None:
         if not self.group.quiescent and self.awaited <= self.answered and len(self.answered) + 1 >= self.group.quorums.majority:
-            self._rest()
+            self._quiesce()
 
     # Quiescing
 
-    def _rest(self) -> None:
+    def _quiesce(self) -> None:
         """Begin or prolong quiescence."""
         now_ns = self.port.now_ns
         if not self.group.quiescent:

@@ -296,9 +296,9 @@ class ViewChange(Part):
 
     def _wait(self) -> None:
         """Restart the view's timeout. It grows as long as views follow each other and nothing is committed."""
-        self.port.set_timer("escalate", self._patience_ns())
+        self.port.set_timer("escalate", self._view_timeout_ns())
 
-    def _patience_ns(self) -> int:
+    def _view_timeout_ns(self) -> int:
         return (self._timeout_ns << min(self.attempts, MAX_BACKOFF_DOUBLINGS)) + 2 * self._vote_ns()  # a vote, then the StartView
 
     def on_escalate_timer(self) -> None:
@@ -307,7 +307,7 @@ class ViewChange(Part):
         If the timer is late, this replica was paused itself, so it waits again, and longer: on a machine that is paused again and again, a
         short wait would always end late.
         """
-        if self.port.late_ns > self._patience_ns() // 2:
+        if self.port.late_ns > self._view_timeout_ns() // 2:
             self.attempts += 1
             self._wait()
         elif self._may_try_next():
@@ -321,8 +321,8 @@ class ViewChange(Part):
     def on_do_view_change(self, source: Address, message: DoViewChange) -> None:
         """Count a vote for the view that we are to lead."""
         assert self.group.is_leader
-        former = self.votes.get(source)
-        if former is None or former.incarnations[source] != message.incarnations[source]:
+        previous = self.votes.get(source)
+        if previous is None or previous.incarnations[source] != message.incarnations[source]:
             self.votes[source] = message
         self.joined[source] = message.incarnations[source]
         self._vote_with_majority()
@@ -409,11 +409,11 @@ class ViewChange(Part):
         first = self.state.committed + 1
         self.state.commit_up_to(self.start_last)
         if self.group.successor is not None:
-            return self._rest()
+            return self._cancel_timers()
         self.group.change_status(Status.NORMAL)
         return self._work(first)
 
-    def _rest(self) -> None:
+    def _cancel_timers(self) -> None:
         """Cancel the view change's timers: the epoch is over, and we only answer requests from now on."""
         for name in ("view_change", "escalate"):
             self.port.cancel_timer(name)
@@ -492,7 +492,7 @@ class ViewChange(Part):
         self.barrier.note_start(start_view.incarnations[group.leader])
         self.port.report("view entered", view=group.view, leader=group.leader, commit_base=start_view.commit_base, last=log.last)
         if group.successor is not None:
-            self._rest()
+            self._cancel_timers()
         elif sealed:
             self._repeat_later()
             self._wait()
