@@ -35,7 +35,7 @@ class Asked:
         stage.lose()
 
     def hear(self, answers: Sequence[Answer], call: int = 0) -> None:
-        """Let these answers to a call arrive."""
+        """Let these replies to a call arrive."""
         request = self.requests[call]
         for source, view, (position, summary), level, *result in answers:
             results = (*result,) or (b"",)
@@ -55,7 +55,7 @@ class Asked:
 
 
 def is_done(n: int, answers: Sequence[Answer]) -> bool:
-    """Whether these answers complete a call."""
+    """Whether these replies complete a call."""
     asked = Asked(n)
     asked.hear(answers)
     return asked.is_done
@@ -92,7 +92,7 @@ def test_the_end_is_the_same_in_every_order(name: str) -> None:
 
 
 def test_a_higher_view_starts_a_new_tally() -> None:
-    """The answer of view 1's leader and a matched answer of view 0 are no quorum."""
+    """The reply of view 1's leader and a matched answer of view 0 are no quorum."""
     assert not is_done(3, [(2, 0, LEADERS, MATCHED), (0, 0, OTHER, SPECULATIVE), (1, 1, LEADERS, SPECULATIVE)])
     assert is_done(3, [(2, 0, LEADERS, MATCHED), (1, 1, LEADERS, SPECULATIVE), (2, 1, LEADERS, MATCHED)])
 

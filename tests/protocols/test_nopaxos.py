@@ -76,7 +76,7 @@ def answer(client: NoPaxosClient, session: int, *, view: int = 0, summary: bytes
 
 
 def test_a_client_sends_to_the_sequencer_of_the_highest_view() -> None:
-    """Another one than the first may serve the first view. An answer of an older view may come late."""
+    """Another one than the first may serve the first view. A reply of an older view may come late."""
     stage, client = stage_with_client(3)
     for view, named, chosen in ((0, 1, 4), (3, 0, 3), (0, 1, 3)):
         client.on_message(1, NoPaxosReply(view, named, 3, b"h", 1, 1, 7, None, False))
@@ -128,7 +128,7 @@ def test_a_sequencer_stamps_for_the_highest_view_that_asked_and_counts_from_one(
 
 
 def test_a_leader_that_asks_again_for_its_session_gets_a_sign_of_life():
-    """Each question puts the next regular one off. With a short timeout, the replicas suspected the sequencer for ever."""
+    """Each request puts the next regular one off. With a short timeout, the replicas suspected the sequencer for ever."""
     stage = Stage(NOPAXOS, 3, NullMachine)
     for signs in (0, 3):
         stage.lose()

@@ -1,4 +1,4 @@
-"""What follows from a call is done at its end: news first, then another view, if a part wants one."""
+"""Deferred work at the end of a handler: first the commit batch, then a view change if a part wants one."""
 
 import pytest
 from msgspec import structs

@@ -207,7 +207,10 @@ def test_a_message_of_another_life_of_the_cluster_teaches_nothing() -> None:
 
 
 def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() -> None:
-    """An incarnation has some bits of the life. They are 0 in a first start, as the life is not known yet; and so may they be later."""
+    """An incarnation has some bits of the cluster ID.
+
+    They are 0 in a bootstrap, as the cluster ID is not known yet; and so may they be later.
+    """
     known = next((5, 6, number) for number in count(7) if not any(cluster_id_of((5, 6, number))[-2:]))
     group = Recorder(LEADER_LOG_RULES).group
     group.restore_members(known, known)

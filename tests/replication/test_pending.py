@@ -1,4 +1,4 @@
-"""Requests that wait: as many as there is room for, each once, and of each session only the newest."""
+"""The pending queue: bounded, without duplicates, and with only the newest request of each session."""
 
 from __future__ import annotations
 

@@ -39,22 +39,22 @@ class NextStage(Stage):
 
 
 def order(replica, source, message):
-    """Deliver an operator's order with a valid ticket."""
+    """Deliver an operator's command with a valid server nonce."""
     replica.on_message(source, replace(message, server_nonce=replica.group.server_nonces.give(source)))
 
 
 def join(replica, place, incarnation):
-    """A new process that has caught up announces itself, and returns the replica's ticket."""
+    """A new process that has caught up announces itself, and returns the replica's server nonce."""
     message = Join(place, incarnation, replica.state.committed)
     replica.on_message(OPERATOR, message)
     replica.on_message(OPERATOR, replace(message, server_nonce=replica.reconfiguration._server_nonces.give(place)))
 
 
 class Epochs:
-    """A cluster whose members can change. A machine is the place of a member.
+    """A cluster whose members can change. A machine is the address of a member.
 
-    `stages`: by epoch; `where`: by machine, the epoch and index of its replica; `incarnations`: the one in which it came there, as the
-    file says that is kept beside its data.
+    `stages`: by epoch; `where`: by machine, the epoch and index of its replica; `incarnations`: the
+    one in which it came there, as the file says that is kept beside its data.
     """
 
     def __init__(

@@ -40,7 +40,7 @@ def logs(replicas: list[AdaptiveReplica], first: int) -> list[list[bytes]]:
 
 
 def cross(stage: Stage) -> tuple[int, int]:
-    """Two calls, [a b] at the leader and [b a] at the others, whose answers arrive. The handles; a Conflict is in flight."""
+    """Two calls, [a b] at the leader and [b a] at the others, whose replies arrive. The handles; a Conflict is in flight."""
     one, two = open_sessions(stage, 2)
     handles = stage.call(one, b"a"), stage.call(two, b"b")
     requests = stage.waiting(Request)
@@ -379,7 +379,7 @@ def test_a_prepare_that_comes_again_when_all_is_committed_is_not_answered() -> N
 
 
 def test_what_was_rolled_back_on_the_fast_path_is_appended_again_at_once() -> None:
-    """The follower takes over the leader's order, and its other request completes with its second answer."""
+    """The follower takes over the leader's order, and its other request completes with its second reply."""
     stage, (leader, follower, _) = stage_of(3)
     one, two = open_sessions(stage, 2)
     first = leader.state.log.last + 1
@@ -419,7 +419,7 @@ def test_nobody_speaks_of_forgotten_entries_when_all_have_them() -> None:
 
 
 def test_what_was_committed_with_too_few_answers_is_answered_when_the_slow_path_begins() -> None:
-    """Two of three had the request, and one answer was lost."""
+    """Two of three had the request, and one reply was lost."""
     stage, (leader, *_) = stage_of(3)
     one, two = open_sessions(stage, 2)
     stage.call(one, b"answered by all")
@@ -535,7 +535,7 @@ def test_what_a_follower_has_of_the_leaders_log_already_stays() -> None:
     stage.deliver(Request)
 
     def answered(position: int) -> set[int]:
-        """Whom the follower answers when the leader sends this entry."""
+        """The clients that the follower replies to when the leader sends this entry."""
         stage.lose()
         known, before = leader.group.incarnations, log.hash_at(position - 1)
         follower.on_message(0, Prepare(known, 0, position, before, log.entries(position, position), leader.state.committed, True))
@@ -629,7 +629,7 @@ def test_a_prepare_ok_of_an_older_view_commits_nothing() -> None:
 
 
 def test_entries_that_arrived_meanwhile_are_not_transferred() -> None:
-    """A transfer would drop the entries after it, which may have completed with our answer."""
+    """A transfer would drop the entries after it, which may have completed with our reply."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stage.call(client, b"x")
@@ -660,7 +660,7 @@ def test_a_follower_that_repairs_its_log_does_not_suspect_a_leader_that_lives() 
 
 
 def test_entries_matched_by_a_heartbeat_are_answered_when_a_prepare_has_them() -> None:
-    """Neither the heartbeat that matches them nor the commit makes the follower answer. The Prepare is the last occasion to do so."""
+    """Neither the heartbeat that matches them nor the commit makes the follower reply. The Prepare is the last occasion to do so."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stage.crash(2)

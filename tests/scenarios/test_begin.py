@@ -139,7 +139,7 @@ def test_a_late_order_begins_no_process_that_was_started_since():
     with_an_order(stage)
     stage.crash(orders[0].source)
     made_new(stage, 0, 1, 2)
-    for _ in range(2):  # the first copy makes each draw a ticket
+    for _ in range(2):  # the first copy makes each draw a server nonce
         stage.in_flight += orders
         stage.run(100 * MS)
     assert statuses(stage) == [WAITING] * 3
@@ -277,7 +277,7 @@ def test_a_replica_with_remains_of_a_state_does_not_join_a_first_start_of_the_ot
 
 
 def refused_as_known(*, by_one_that_begins, durable=False):
-    """r0 has begun a first start by its start line, and r1 answers that it knows an earlier start of r0."""
+    """r0 has begun a bootstrap by its start line, and r1 answers that it knows an earlier start of r0."""
     stage = blank(durable=durable)
     made_new(stage, 0, start=Start(bootstrap=True))
     replica = stage.replicas[0]

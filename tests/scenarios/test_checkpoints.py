@@ -210,7 +210,7 @@ def test_a_giver_is_ahead_of_the_questions_by_what_has_arrived() -> None:
     sent: list[CheckpointChunk] = []
 
     def ask(place: bytes, room: int) -> list[CheckpointChunk]:
-        """The chunks that come after this question."""
+        """The chunks that come after this request."""
         sent.clear()
         checkpoint = r0.state.checkpoint
         assert checkpoint is not None
@@ -610,7 +610,7 @@ def test_each_checkpoint_is_read_once_also_by_who_was_started_again_meanwhile() 
 
 @pytest.mark.parametrize("is_whole", [False, True])
 def test_a_replica_does_not_read_on_when_another_state_takes_the_place_of_its_own(is_whole: bool) -> None:
-    """The pieces that have arrived stay on its disk. `is_whole`: all of them arrive before it would read the next one of its own."""
+    """The chunks that have arrived stay on its disk. `is_whole`: all of them arrive before it would read the next one of its own."""
     stage, (r0, r1, r2) = reading()
     put_at_once(stage, stage.client(), 4 * INTERVAL, lambda flight: flight.destination != 2)
     for index, replica in enumerate((r0, r1)):

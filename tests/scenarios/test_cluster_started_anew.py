@@ -1,4 +1,4 @@
-"""A client lives on while its cluster is ended and started anew, empty: each of its calls ends, and with its own outcome."""
+"""A client keeps running while its cluster is re-created, empty: each of its calls ends, and with its own outcome."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
 
 @pytest.mark.parametrize("first_sign", ["a new session", "a refusal"])
 def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
-    """It may end a lease of the former life, whose number belongs to another client now."""
+    """It may end a lease of the previous cluster, whose number belongs to another client now."""
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
     stage.call(client, b"before")
@@ -215,7 +215,7 @@ def test_every_call_ends() -> None:
 
 
 def test_an_answer_is_that_of_the_call() -> None:
-    """A late request of the earlier life arrives just before the first one of the session that is opened at the same position."""
+    """A late request of the earlier cluster arrives just before the first one of the session that is opened at the same position."""
     stage = Stage(SPECULATIVE, 3, lambda: ServiceMachine(KeyValueStore))
     client = stage.client()
     for _ in range(2):
@@ -263,7 +263,7 @@ def test_a_session_whose_name_is_given_again_loses_no_call() -> None:
 
 
 def test_views_of_an_earlier_life_are_forgotten() -> None:
-    """A session is being opened when the cluster starts anew. Its first answers are of view 7; those of the new life are of view 0."""
+    """A session is being opened when the cluster is re-created. Its first replies are of view 7; those of the new cluster are of view 0."""
     port = RecordingPort(1 << 20, replicas=3, seed=1)
     client = AdaptiveClient(port, ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3))))
     ended: dict[str, object] = {}

@@ -142,7 +142,7 @@ def test_at_each_sign_of_life_one_datagram_is_forwarded_at_most() -> None:
 
     stage.run(100 * MS, is_no_forward)
     framing = Framing(bytes(8), 1, MULTIPAXOS.message_types, stage.config.limits.max_datagram_bytes)
-    assert 5 <= len(sent) <= 10  # a sign of life each 10 ms
+    assert 5 <= len(sent) <= 10  # a heartbeat each 10 ms
     assert all(len(framing.pack([message])[0]) == 1 for message in sent)
     assert all(len(message.requests) > 10 for message in sent)
 

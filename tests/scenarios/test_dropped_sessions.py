@@ -23,7 +23,7 @@ NAMES = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpax
 
 @pytest.mark.parametrize("name", NAMES)
 def test_who_has_missed_that_its_session_was_dropped_hears_it_again(name: str) -> None:
-    """No session's record knows the answer."""
+    """No session's record knows the reply."""
     stage = Stage(protocol(name), 1 if name == "unreplicated" else 3, NullMachine, limits=Limits(max_sessions=1))
     one, two = stage.client(), stage.client()
     for client in (one, two):

@@ -259,7 +259,7 @@ def test_a_replica_that_was_bootstrapped_by_mistake_recovers_when_started_correc
 
 
 def test_an_incarnation_taken_after_a_mistaken_bootstrap_is_not_a_first_one() -> None:
-    """All replicas know it in that incarnation, as they would after a first start. But it has still lost its state."""
+    """All replicas know it in that incarnation, as they would after a bootstrap. But it has still lost its state."""
     stage, *_ = stage_of(3)
     stage.crash(2)
     stage.ports[2].records = []

@@ -1,4 +1,4 @@
-"""A first start happens once: a replica that has lived before is never taken for new, whatever it hears and whatever it misses."""
+"""A bootstrap happens once: a replica that has lived before is never taken for new, whatever it hears and whatever it misses."""
 
 from __future__ import annotations
 
@@ -67,7 +67,10 @@ def bootstrap(stage: Stage, index: int, monkeypatch: pytest.MonkeyPatch, bits: B
 
 
 def mistaken_start(stage: Stage, monkeypatch: pytest.MonkeyPatch, bits: Bits, ticks: int = 12) -> AdaptiveReplica:
-    """r2 has lost its memory, is started as if for the first time, and is deaf for its first ticks. What it says last is in flight."""
+    """r2 has lost its memory, is started as if for the first time, and receives nothing for its first ticks.
+
+    What it says last is in flight.
+    """
     stage.crash(2)
     stage.lose()
     r2 = bootstrap(stage, 2, monkeypatch, bits)
@@ -151,7 +154,7 @@ def test_what_has_completed_survives_a_mistaken_start(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("bits", [most, least])
 def test_a_correct_start_after_the_mistake_is_not_taken_for_new(monkeypatch: pytest.MonkeyPatch, bits: Bits) -> None:
-    """With a disk: the mistake is recorded there. The replica was ended, and is started again as it should be, and is deaf again."""
+    """With a disk: the mistake is recorded there. The replica was stopped, is restarted correctly, and again receives nothing."""
     stage = Stage(ADAPTIVE, 3, NullMachine, durable=True)
     open_sessions(stage, 2)
     stage.ports[2].records = []
@@ -196,7 +199,7 @@ def test_one_who_recovers_does_not_believe_a_mistaken_start(monkeypatch: pytest.
 
 
 def started_twice() -> Stage:
-    """A first start in which r2 crashes and is started again as if for the first time. r0 knows its first start, r1 its second."""
+    """A bootstrap in which r2 crashes and is started again as if for the first time. r0 knows its first incarnation, r1 its second."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     for index in range(3):
         stage.crash(index)
@@ -223,7 +226,7 @@ def test_a_replica_that_is_started_twice_recovers() -> None:
 
 
 def test_a_first_start_goes_on_when_two_of_five_are_started_again() -> None:
-    """r0 has heard of the former start of r3, r1 of that of r4, and nobody of both. So nobody ever knew all first incarnations."""
+    """r0 has heard of the previous start of r3, r1 of that of r4, and nobody of both. So nobody ever knew all first incarnations."""
     stage = Stage(ADAPTIVE, 5, NullMachine)
     for index in range(5):
         stage.crash(index)
@@ -258,7 +261,7 @@ def test_two_first_starts_that_have_both_been_said_end_all() -> None:
 
 
 def test_packets_of_an_earlier_life_teach_nothing() -> None:
-    """The cluster was ended and is started anew, empty, and the network still has packets of its earlier life."""
+    """The cluster is re-created, empty, and the network still has packets of the previous one."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     (client,) = open_sessions(stage, 1)
     r0, *_ = replicas_of(stage)
@@ -276,7 +279,7 @@ def test_packets_of_an_earlier_life_teach_nothing() -> None:
     for index in range(3):
         stage.bootstrap(index)
     asked = stage.waiting(Bootstrap)
-    for flight in asked:  # one answer to each is late
+    for flight in asked:  # one reply to each is late
         stage.deliver_one(flight)
     late = stage.waiting(BootstrapReply)
     stage.settle()
@@ -364,7 +367,8 @@ def test_a_single_replica_cannot_recover() -> None:
 def test_who_was_taken_for_new_and_is_not_asks_all_once_more(is_interrupted: bool) -> None:
     """r2 has lost its state while the others start for the first time. Nobody knew of an earlier start of it, until r1 does.
 
-    `is_interrupted`: whether r2 is started again meanwhile, and goes on with its first start by its data.
+    `is_interrupted`: whether r2 is started again meanwhile, and goes on with its bootstrap by its
+    data.
     """
     stage = Stage(ADAPTIVE, 3, NullMachine, durable=is_interrupted)
     for index in range(3):
@@ -414,20 +418,20 @@ def test_replicas_that_begin_with_different_backups_do_not_begin(odd: int, monke
 
 
 def lost_among_five() -> tuple[Stage, AdaptiveReplica, list[tuple[int, ...]]]:
-    """r4 of five has lost its state and asks. The first incarnations of all, of two lives of the cluster."""
+    """r4 of five has lost its state and asks. The first incarnations of all, for two different cluster IDs."""
     stage = Stage(ADAPTIVE, 5, NullMachine)
     first = replicas_of(stage)[0].group.first
     return stage, begin_again(stage, 4, Start()), [first, tuple(incarnation + 1 for incarnation in first)]
 
 
 def tell(replica: AdaptiveReplica, source: int, first: tuple[int, ...]) -> Status:
-    """Answer its question with these first incarnations. Returns what it does then."""
+    """Answer its request with these first incarnations. Returns what it does then."""
     replica.on_message(source, IncarnationsReply(replica.startup._nonce, first, first, True))
     return replica.group.status
 
 
 def test_who_has_lost_its_state_is_taken_for_new_only_when_nobody_knows_it() -> None:
-    """A first start is under way. The last of four answers shows an earlier start of r4; then another one comes in its place."""
+    """A bootstrap is under way. The last of four answers shows an earlier start of r4; then another one comes in its place."""
     _, r4, (first, _) = lost_among_five()
     for source in range(3):
         assert tell(r4, source, tuple(first[source] * (member == source) for member in range(5))) is Status.LOST_STATE
@@ -445,7 +449,7 @@ def test_what_a_single_replica_knows_of_a_first_start_may_be_forgotten() -> None
 
 
 def test_who_was_started_anew_by_mistake_does_not_stop_one_who_recovers() -> None:
-    """Only those that name all first incarnations can be of another life."""
+    """Only those that name all first incarnations can be of another cluster."""
     stage, r4, (first, other) = lost_among_five()
     for source in range(3):
         tell(r4, source, tuple(other[source] * (member == source) for member in range(5)))
@@ -456,7 +460,7 @@ def test_who_was_started_anew_by_mistake_does_not_stop_one_who_recovers() -> Non
 
 
 def test_two_that_recover_do_not_hold_each_other_up() -> None:
-    """r3 asks r4, whose own question is being answered."""
+    """r3 asks r4, whose own request is being answered."""
     _, r4, (first, _) = lost_among_five()
     nonce = r4.startup._nonce
     r4.on_message(3, GetIncarnations(7))
@@ -563,7 +567,7 @@ def test_older_code_does_not_begin_with_a_backup(has_checkpoint: bool) -> None:
 
 
 def test_what_a_replica_said_before_it_was_started_again_completes_no_first_start() -> None:
-    """r2 has lost its state meanwhile, and asks for its incarnation. Its former answer comes after that."""
+    """r2 has lost its state meanwhile, and asks for its incarnation. Its previous answer comes after that."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     r0 = begin_again(stage, 0, Start(bootstrap=True))
     own = r0.group.incarnation
@@ -587,7 +591,7 @@ def test_who_completes_its_first_start_knows_who_has_lost_its_state_since() -> N
 
 
 def test_who_asks_again_and_again_keeps_nobody_from_a_first_start() -> None:
-    """r0 is slow: whenever an answer reaches it, r2 has asked once more since r0's own question."""
+    """r0 is slow: whenever a reply reaches it, r2 has asked once more since r0's own request."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     r0 = begin_again(stage, 0, Start(bootstrap=True))
     r0.on_message(2, GetIncarnations(7))
@@ -599,7 +603,7 @@ def test_who_asks_again_and_again_keeps_nobody_from_a_first_start() -> None:
 
 
 def test_an_answer_to_a_former_process_teaches_nothing() -> None:
-    """All were ended during their first start, and begin anew. Of the others, the answer names first incarnations that are gone."""
+    """All were stopped during their bootstrap, and start over. Of the others, the reply names first incarnations that are gone."""
     stage, late = Stage(ADAPTIVE, 3, NullMachine), list[InFlight]()
     for _ in range(2):
         for index in range(3):
@@ -696,7 +700,7 @@ def test_an_interrupted_restore_goes_on_only_with_its_backup(late: tuple[int, ..
 
 
 def test_a_restore_that_an_earlier_release_has_begun_goes_on() -> None:
-    """Its record of the first start names no backup."""
+    """Its record of the bootstrap names no backup."""
     stage, backup = restoring((2,))
     stage.ports[2].records = [Bootstrap(0) if isinstance(record, Bootstrap) else record for record in stage.ports[2].records]
     start_again(stage, 2, backup)

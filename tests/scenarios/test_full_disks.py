@@ -1,4 +1,4 @@
-"""A leader whose disk is full gives up its lead if a majority has room. A replica compacts whenever its host asks for that."""
+"""A leader whose disk is full steps down if a majority has free space. A replica compacts whenever its host asks for that."""
 
 from random import Random
 

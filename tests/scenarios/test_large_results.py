@@ -1,4 +1,4 @@
-"""Large results: replicas answer with references, the client fetches the result once, and a result that is too large is refused."""
+"""Large results: replicas reply with references, the client fetches the result once, and a result that is too large is refused."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ def test_a_recovering_replica_takes_nothing_of_a_former_life(name):
 
 @pytest.fixture(params=[(Entries, 1_000), (CheckpointChunk, 4)], ids=["entries", "a checkpoint"])
 def second_cluster(request):
-    """A cluster, and the state that its former life has sent to a process that is no member."""
+    """A cluster, and the state that its previous cluster has sent to a process that is no member."""
     kind, checkpoint_operations = request.param
     stage = cluster(checkpoint_operations=checkpoint_operations)
     count(stage, 40)

@@ -1,4 +1,4 @@
-"""Single rules of the adaptive protocol's mending and slow path."""
+"""Single rules of the adaptive protocol's log repair and slow path."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class Growing(Epochs):
         stage._end_burst(address)
 
     def ask(self, *wanted):
-        """The leader's answer to an operator who wants these members."""
+        """The leader's reply to an operator who wants these members."""
         stage = self.last
         leader = next(replica for index, replica in stage.nodes.items() if index < stage.config.n and replica.group.is_leader)
         order(leader, OPERATOR, Reconfigure(1, 0, places(*wanted)))
@@ -231,7 +231,7 @@ def test_a_new_member_in_memory_that_has_the_whole_log_rests_on_no_copy(monkeypa
 
 
 def test_asking_for_the_present_members_changes_nothing():
-    """The answer to the question that made them the members may have been lost."""
+    """The reply to the request that made them the members may have been lost."""
     cluster = Growing(3)
     assert cluster.ask(0, 1, 2) == ReconfigureReply(1, "", None)
     assert cluster.replica(places(0)[0]).view == 0

@@ -1,4 +1,4 @@
-"""NOPaxos when messages of the sequencer are lost: what a follower asks for, and what it does with the answer."""
+"""NOPaxos when messages of the sequencer are lost: what a follower asks for, and what it does with the reply."""
 
 from __future__ import annotations
 

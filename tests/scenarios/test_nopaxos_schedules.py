@@ -54,7 +54,7 @@ def logs(replicas: list[NoPaxosReplica], first: int) -> list[list[bytes]]:
 
 
 def test_two_delays_and_a_sequencer() -> None:
-    """The leader's answer and one equal to it complete the call; two answers without the leader's do not."""
+    """The leader's reply and one equal to it complete the call; two replies without the leader's do not."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
@@ -200,7 +200,7 @@ def test_later_stamps_do_not_put_off_the_question_for_a_missing_one() -> None:
 
 
 def test_a_leader_learns_from_a_followers_question_what_it_has_missed() -> None:
-    """One stamp has reached only r2, and the next one only r1. The leader need not hear the sequencer to notice."""
+    """One stamp has reached only r2, and the next one only r1. The leader need not hear from the sequencer to notice."""
     stage, replicas = stage_of(3)
     one, two = open_sessions(stage, 2)
     first = replicas[0].state.log.last + 1
@@ -213,7 +213,7 @@ def test_a_leader_learns_from_a_followers_question_what_it_has_missed() -> None:
 
 
 def test_a_follower_passes_on_only_the_stamps_that_it_is_asked_for() -> None:
-    """It has none for what was before the view, nor for what it has compacted: a question may be old."""
+    """It has none for what was before the view, nor for what it has compacted: a request may be old."""
     stage, (r0, r1, _) = stage_of(3, limits=Limits(checkpoint_operations=4))
     (client,) = open_sessions(stage, 1)
     r0.view_change.start(3, "scenario")
@@ -527,7 +527,7 @@ def test_a_leader_that_finds_no_sequencer_is_replaced(dead: tuple[int, ...]) -> 
 
 
 def test_a_request_that_was_stamped_twice_runs_once() -> None:
-    """One follower misses the first number, and gets the second before the gap is closed. All answer with the first position."""
+    """One follower misses the first number, and gets the second before the gap is closed. All reply with the first position."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     first = replicas[0].state.log.last + 1
@@ -553,7 +553,7 @@ def test_a_request_that_was_stamped_twice_runs_once() -> None:
 
 
 def test_one_answer_of_any_replica_is_enough_if_the_request_is_committed() -> None:
-    """No earlier answer has reached the client, and its request is stamped again."""
+    """No earlier reply has reached the client, and its request is stamped again."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     handle = stage.call(client, b"x")
@@ -572,7 +572,7 @@ def test_one_answer_of_any_replica_is_enough_if_the_request_is_committed() -> No
 
 
 def start_next_view(stage: Stage, keep: Callable[[InFlight], bool]) -> bool:
-    """Start a view with an entry whose answers were all lost. Returns whether its call ends, without a timer."""
+    """Start a view with an entry whose replies were all lost. Returns whether its call ends, without a timer."""
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
     stage.deliver(Stamped)
@@ -824,7 +824,7 @@ def test_a_sequencer_with_an_impossible_number_is_not_learnt() -> None:
 
 
 def test_a_no_op_is_answered_to_nobody() -> None:
-    """It has no client, and its session is of no life of the cluster."""
+    """It has no client, and its session has no valid cluster tag."""
     stage, _ = stage_of(3)
     one, two = open_sessions(stage, 2)
     stamp(stage, one, b"lost")

@@ -1,4 +1,4 @@
-"""Notices that a process has ended: no call waits for a timeout, and a false notice changes no view.
+"""Exit notifications: no call waits for a timeout, and a false notification changes no view.
 
 `settle` delivers messages and lets no time pass, so whatever it achieves needs no timer.
 """
@@ -25,7 +25,7 @@ def cluster(name, n=3):
 
 
 def tell(stage, member, to=None, notice=Ended()):  # noqa: B008
-    """Give the notice to these replicas; by default to all others that run."""
+    """Give the exit notification to these replicas; by default to all others that run."""
     for replica in [index for index in range(stage.config.n) if index != member] if to is None else to:
         stage.deliver_one(InFlight(member, replica, notice), again=True)
 
@@ -147,7 +147,7 @@ def test_a_leader_that_is_leaving_is_replaced_though_it_is_still_heard(name):
     stage, _ = cluster(name)
     for follower in (1, 2):
         tell(stage, 0, [follower], Ended(is_leaving=True))
-        stage.run(12 * MS)  # a sign of life comes between the two notices
+        stage.run(12 * MS)  # a heartbeat comes between the two notifications
     assert {replica.leader for replica in stage.replicas} == {1}
     assert stage.replicas[1].metrics()["unresponsive"] == [0]
     stage.run(100 * MS)
@@ -260,7 +260,7 @@ def test_a_replica_ignores_a_notice_of_its_own_end():
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "fastpaxos"])
 def test_a_leader_sends_nothing_of_a_view_before_it_has_begun(name):
-    """The notice leaves no superquorum, and an entry is not committed."""
+    """The exit leaves no superquorum, and an entry is not committed."""
     stage, client = cluster(name)
     stage.call(client, b"x")
     stage.deliver(Request, to=0)

@@ -111,7 +111,7 @@ class ObservedWalk(Walk):
         if self.random.random() < 0.02:
             age_ns = self.random.choice((0, MS, 50 * MS, 10_000 * MS))
             self.observer.reads.on_message(PROGRAM, StaleQuery(self.random.getrandbits(40), age_ns, READ))
-            self.look()  # before time passes: the answer says how old it is now
+            self.look()  # before time passes: the reply says how old it is now
         if self.random.random() < 0.0005:
             self.observe()
         super().step()
@@ -208,7 +208,7 @@ class Observed:
         self.stage.run(500 * MS)
 
     def read(self, max_age_ns: int, within_ms: int = 1_000) -> int | None:
-        """What it answers within this time, to a question of this moment; None if it does not."""
+        """Its reply within this time to a request sent now; None if there is none."""
         self.observer.reads.on_message(PROGRAM, StaleQuery(self.stage.now_ns, max_age_ns, READ))
         if within_ms:
             self.stage.run(within_ms * MS)
@@ -262,7 +262,7 @@ def test_an_observer_refuses_a_result_that_is_too_large_as_members_do() -> None:
 
 
 def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
-    """It fetches a checkpoint in pieces of a few bytes."""
+    """It fetches a checkpoint in chunks of a few bytes."""
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
     entries, chunks = list[Request](), list[CheckpointChunk]()
 
@@ -292,7 +292,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     observed.observer.on_message(0, Origin(0, observed.life, observed.observer.state.log.last_hash))
     assert observed.read(0) == 25
     observed.observe()
-    for chunk in chunks:  # they were for a former process at this address
+    for chunk in chunks:  # they were for a previous process at this address
         observed.observer.on_message(0, chunk)
     observed.stage.run(500 * MS)
     assert observed.read(0) == 25
@@ -306,7 +306,7 @@ def test_an_observer_waits_longer_for_a_piece_of_a_checkpoint() -> None:
     asked = set[int]()
 
     def look(flight: InFlight) -> bool:
-        """Only first pieces arrive."""
+        """Only first chunks arrive."""
         if isinstance(flight.message, FetchCheckpoint):
             asked.add(flight.destination)
         return not (isinstance(flight.message, CheckpointChunk) and flight.message.place)
@@ -363,7 +363,7 @@ def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
 
 @pytest.mark.parametrize("has_entries", [False, True])
 def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew(has_entries):
-    """The new cluster has no checkpoint, so nobody answers a question for a piece."""
+    """The new cluster has no checkpoint, so nobody answers a request for a chunk."""
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
     stage = observed.stage
     observed.add(2)
@@ -470,7 +470,7 @@ def test_an_observer_gives_a_checkpoint_ahead_of_the_questions() -> None:
 
 
 def test_an_observer_answers_nobody_before_it_knows_the_cluster() -> None:
-    """A subscriber would take its answer for that of a cluster that was started anew."""
+    """A subscriber would take its reply for that of a cluster that was re-created."""
     observed = Observed()
     observed.observer.reads.on_message(PROGRAM, Subscribe(1, None, ()))
     assert observed.own.take_sent() == []

@@ -1,4 +1,4 @@
-"""Data that was restored from an old copy: it is refused, or who has forgotten what was committed stops. Nothing committed is unsaid."""
+"""Stale data directories are refused, or the replica that lost committed entries stops. No commit is undone."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_a_majority_that_has_forgotten_stops_when_it_meets_one_who_has_not(name:
 
 @pytest.mark.parametrize("later_view", [False, True])
 def test_what_forgot_and_went_on_does_not_overwrite_what_was_committed(later_view: bool) -> None:
-    """The forgetful ones have committed other entries in the place of those that they forgot."""
+    """The replicas with amnesia have committed other entries at the positions that they lost."""
     copies = Copies("multipaxos")
     copies.put(b"a")
     old = [copies.copy(index) for index in (0, 1)]
@@ -296,7 +296,7 @@ def test_the_newest_directory_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
 def of_a_clone(name, monkeypatch):
     """All directories were copied to other machines, and both clusters went on. Returns the original, and the clone's data of r2."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
-    original, clone = Copies(name), Copies(name)  # the same seeds give them the same life
+    original, clone = Copies(name), Copies(name)  # the same seeds give them the same cluster ID
     original.put(b"ours")
     clone.put(b"theirs", b"more")
     original.stage.run(1_100 * MS)
@@ -431,7 +431,7 @@ def test_a_single_replica_has_nobody_to_ask(name) -> None:
 
 
 def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a hundred times it says that it waits. An answer from another life of the cluster, or from none, does not count."""
+    """After a hundred times it says that it waits. A reply from another cluster, or from none, does not count."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     stage = copies.stage

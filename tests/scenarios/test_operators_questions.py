@@ -1,4 +1,4 @@
-"""A refusal of an operator's question is final, or says that it is not."""
+"""A refusal of an operator's request is final, or says that it is not."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ def test_neither_is_it_one_when_checkpoints_are_compared(several: bool) -> None:
     stage.run(500 * MS, lambda flight: flight.source != 1 or not isinstance(flight.message, CheckpointChunk))
     r2 = cast(Replica, stage.replicas[2])
     assert r2.transfer.copied_from == 0
-    if several:  # r1 has sent the last piece, and r0 the damaged one
+    if several:  # r1 has sent the last chunk, and r0 the damaged one
         r2.transfer.set_origin(SEVERAL)
     flip(r2)
     while replicas[1].state.log.last < 15:
@@ -343,7 +343,7 @@ def test_a_copy_stays_one_when_the_members_change() -> None:
 
 @pytest.mark.parametrize("before_last", [30, 5, 1])
 def test_the_first_difference_is_found_in_a_long_log(before_last: int) -> None:
-    """r2 has agreed with nobody for long, since the others' answers were lost."""
+    """r2 has agreed with nobody for long, since the others' replies were lost."""
     stage, (_, _, r2), client = stage_of("multipaxos")
     for _ in range(40):
         call(stage, client, 20 * MS)

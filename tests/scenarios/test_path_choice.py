@@ -31,7 +31,7 @@ def load(stage, rounds, duration_ms):
 
 
 def test_slow_path_starts_above_a_fifth_of_a_window():
-    """Also if no mending is ever acknowledged, as under steady load on long links."""
+    """Also if no log repair is ever acknowledged, as under steady load on long links."""
     stage, clients, leader = cluster()
     for _ in range(TOLERATED + 1):
         assert not leader.slow_path.active

@@ -1,4 +1,4 @@
-"""Operations that only read are answered without a place in the log, and never with less than what has completed before."""
+"""Operations that only read are answered without a log entry, and never with less than what has completed before."""
 
 from __future__ import annotations
 

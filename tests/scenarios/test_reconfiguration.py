@@ -98,7 +98,7 @@ def test_the_members_change(name: str, before: list[int], after: list[int]) -> N
 
 
 def test_a_client_counts_answers_by_the_quorums_of_the_epoch() -> None:
-    """A client that knows one replica would take the leader's answer alone for a committed one."""
+    """A client that knows one replica would take the leader's reply alone for a committed one."""
     epochs = Epochs(protocol("adaptive"), 1, machine)
     client = epochs.client()
     epochs.last.call(client, CODEC.encode("put", (b"a", b"1")))
@@ -670,7 +670,7 @@ def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_numb
 
 @pytest.mark.parametrize(("own", "named", "counts"), [(1, 1, True), (1, 2, False), (-1, -1, False)], ids=["same", "other", "both tied"])
 def test_only_random_bits_name_a_start_across_several_epochs(own, named, counts):
-    """Former members that missed the end of their epoch admit a start with the number of one that has served among later members."""
+    """Previous members that missed the end of their epoch admit a start with the number of one that has served among later members."""
     own, named = (new_incarnation(2, b"life", bits % 2**RANDOM_BITS) for bits in (own, named))
     members = Membership(2, b"", b"life", tuple(places(0)), (named,), 0, 9, b"")
     assert (carried_over(own, 0, members, members.replicas[0]) == named) == counts

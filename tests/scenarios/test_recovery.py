@@ -303,7 +303,7 @@ def test_a_vote_of_an_earlier_incarnation_is_not_counted() -> None:
 
 
 def test_a_majority_that_has_lost_a_member_commits_nothing() -> None:
-    """A ViewEntered from before a loss of state, together with another replica's answer, is no majority any more."""
+    """A ViewEntered from before a loss of state, together with another replica's reply, is no majority any more."""
     stage, (r0, _, r2, *_) = stage_of(5)
     (client,) = open_sessions(stage, 1)
     stage.call(client, b"a")
@@ -377,7 +377,7 @@ def test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_ser
 
 @pytest.mark.parametrize("asks_the_witness", [True, False])
 def test_starts_that_only_one_peer_has_heard_of_do_not_stop_a_later_one(asks_the_witness, monkeypatch):
-    """The second start hears of the first in an answer, or when it recovers already."""
+    """The second start hears of the first in a reply, or when it recovers already."""
     stage, replicas = stage_of(5)
     (client,) = open_sessions(stage, 1)
     witness = replicas[3]
@@ -402,7 +402,7 @@ def test_starts_that_only_one_peer_has_heard_of_do_not_stop_a_later_one(asks_the
 
 
 def reply_as(replica, peer, incarnations, *, in_service=True):
-    """A peer that knows these incarnations answers the question of a replica that has lost its state."""
+    """A peer that knows these incarnations answers the request of a replica that has lost its state."""
     replica.on_message(peer.group.index, IncarnationsReply(replica.startup._nonce, peer.group.first, incarnations, True, in_service))
 
 
@@ -420,7 +420,7 @@ def test_a_number_does_not_count_from_a_peer_that_has_lost_its_state_since():
 
 
 def test_peers_that_know_a_lower_number_do_not_confirm_a_higher_one():
-    """Neither a peer in its first start nor one of an earlier release says that it is in service."""
+    """Neither a peer in its bootstrap nor one of an earlier release says that it is in service."""
     stage, (r0, r1, r2, _, _) = stage_of(5)
     stage.crash(4)
     r4 = restart(stage, 4)
@@ -431,7 +431,7 @@ def test_peers_that_know_a_lower_number_do_not_confirm_a_higher_one():
 
 
 def test_a_replica_in_its_first_start_learns_the_number_that_another_one_waits_for():
-    """The others lack the last answer of replica 2, which has restarted twice. Only replica 0 has heard of the first restart."""
+    """The others lack the last reply of replica 2, which has restarted twice. Only replica 0 has heard of the first restart."""
     stage = first_start()
     stage.run(30 * MS, lambda flight: flight.source != 2 or not all(getattr(flight.message, "first", [0])))
     r0, r1, _ = stage.replicas

@@ -1,4 +1,4 @@
-"""Rest: an idle cluster is nearly silent, loses no leader by that, and still notices what fails."""
+"""Quiescence: an idle cluster is nearly silent, keeps its leader, and still detects failures."""
 
 from __future__ import annotations
 
@@ -319,7 +319,7 @@ def test_an_offer_is_a_sign_of_life():
 
 def test_a_follower_rests_on_while_its_leader_stays_awake_for_another():
     stage, _ = about_to_offer()
-    stage.replicas[1].quiescence.wake()  # its own quiet time ends during the rest
+    stage.replicas[1].quiescence.wake()  # its own quiet time ends during quiescence
     wakes = []
 
     def keep(flight):

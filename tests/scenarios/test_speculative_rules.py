@@ -35,7 +35,7 @@ def test_answers_of_different_views_never_count_together() -> None:
 
 
 def test_only_the_latest_answer_of_a_replica_counts() -> None:
-    """r1 has exchanged its log since its first answer, and does so again."""
+    """r1 has exchanged its log since its first reply, and does so again."""
     stage, _ = stage_of(3)
     client = cast(SpeculativeClient, open_sessions(stage, 1)[0])
     handle = stage.call(client, b"x")
@@ -123,7 +123,7 @@ def test_a_replica_that_has_not_entered_a_view_does_not_count_for_commits_in_it(
 
 
 def test_all_replicas_answer_for_earlier_entries_when_they_enter_a_view() -> None:
-    """A client whose answers in the old view were lost gets answers from all replicas, without a retransmission and without a commit."""
+    """A client whose replies in the old view were lost gets answers from all replicas, without a retransmission and without a commit."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     handle = stage.call(client, b"x")
@@ -253,7 +253,7 @@ def test_the_last_request_before_a_silence_is_committed_though_the_leader_lost_i
 
 
 def test_a_reconciliation_answers_only_the_last_request_of_each_session() -> None:
-    """A session has one request at a time: it has the answers to all earlier ones, or has given them up."""
+    """A session has one request at a time: it has the replies to all earlier ones, or has given them up."""
     stage, replicas = stage_of(3)
     clients = open_sessions(stage, 2)
     for client, calls in zip(clients, (3, 1), strict=True):

@@ -173,7 +173,7 @@ def test_a_follower_that_receives_nothing(n: int) -> None:
 
 @pytest.mark.parametrize("n", [3, 5])
 def test_a_leader_that_receives_nothing(n: int) -> None:
-    """A leader that sends but receives nothing must stop sending signs of life, and be replaced."""
+    """A leader that sends but receives nothing must stop sending heartbeats, and be replaced."""
     stage, replicas = stage_of(n)
     clients = open_sessions(stage, 4)
 

@@ -1,4 +1,4 @@
-"""Single rules of a first start, and of a start without state."""
+"""Single rules of a bootstrap, and of a start without state."""
 
 from acting import MS, later
 from test_begin import blank, made_new
@@ -11,7 +11,7 @@ from stretto.testing.stage import CLIENT_BASE
 
 
 def knowing_all(*, durable=False):
-    """A first start in which r0 knows all first incarnations and has asked again; and its question."""
+    """A bootstrap in which r0 knows all first incarnations and has asked again; and its request."""
     stage = blank(durable=durable)
     made_new(stage, 0, 1, 2, start=BOOTSTRAP)
     stage.deliver(Bootstrap)

@@ -53,7 +53,7 @@ def test_members_that_hear_nobody_one_after_the_other_do_not_replace_the_leader(
 
 
 def test_in_a_new_view_everybody_has_the_whole_time_out_to_be_heard() -> None:
-    """The new leader has not heard its fellow followers for long, nor the former one any leader."""
+    """The new leader has not heard its fellow followers for long, nor the previous one any leader."""
     stage, replicas, _ = stage_of("multipaxos", 5)
     replicas[0].view_change.start_led_by(1, "scenario")
     stage.settle(lambda flight: not isinstance(flight.message, ViewEntered))

@@ -118,7 +118,7 @@ def test_conflicts_begin_rounds_but_not_too_often() -> None:
 
 
 def test_a_leader_that_repairs_its_log_asks_again_when_it_has_it() -> None:
-    """Another round is due meanwhile, and an answer to the last one comes twice."""
+    """Another round is due meanwhile, and a reply to the last one comes twice."""
     stage, (r0, *_) = stage_of(5)
     one, two = open_sessions(stage, 2)
     stage.call(one, b"a")
@@ -261,7 +261,7 @@ def test_an_old_question_about_what_is_compacted_is_ignored() -> None:
 
 
 def test_a_follower_forwards_nothing_while_the_leader_waits_for_answers() -> None:
-    """The leader's log may be longer than its open question says."""
+    """The leader's log may be longer than its open request says."""
     stage, (r0, r1, _) = stage_of(3)
     one, two = open_sessions(stage, 2)
     stage.call(one, b"a")
@@ -309,7 +309,7 @@ def test_it_waits_less_again_when_they_have_answered_in_time_for_long(monkeypatc
 
 
 def test_an_idle_cluster_in_which_one_is_dead_stays_in_its_view() -> None:
-    """There is no superquorum, but all is committed. So the rounds are only signs of life."""
+    """There is no superquorum, but all is committed. So the rounds are only heartbeats."""
     stage, (r0, r1, _) = stage_of(3)
     (client,) = open_sessions(stage, 1)
     said: set[type[Message]] = set()

@@ -101,7 +101,7 @@ def test_clocks_that_are_set_move_the_time_by_a_twentieth(name, step_s):
 
 
 def test_the_time_reaches_the_clocks_while_clients_call():
-    """Their stamps are a little ahead of a time that is slowed down, and must not pull it back up."""
+    """Their timestamps are a little ahead of a time that is slowed down, and must not pull it back up."""
     cluster = Cluster(ahead_s=1)
     cluster.set_clocks(0)
     for _ in range(80):
@@ -122,7 +122,7 @@ def test_a_client_that_was_idle_asks_before_it_stamps():
     cluster.call()
     cluster.set_clocks(HOUR_S)
     cluster.run(40)
-    assert cluster.ahead_s() == about(1)  # at rest, the time is steered half as fast
+    assert cluster.ahead_s() == about(1)  # during quiescence, the time is steered half as fast
 
 
 def test_a_client_that_stands_still_between_question_and_answer_asks_again():
@@ -364,7 +364,7 @@ def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_
 @pytest.mark.parametrize("name", ["multipaxos", "adaptive"])
 @pytest.mark.parametrize("idle_s", [0, 20])
 def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_not_count_later(name, idle_s):
-    """The others went on with the former time, which a replica that was not restarted still had."""
+    """The others went on with the previous time, which a replica that was not restarted still had."""
     cluster = Cluster(name, durability="disk")
     cluster.set_clocks(HOUR_S)
     cluster.call()

@@ -24,7 +24,7 @@ NO_SUSPICION = replace(RARE_HEARTBEATS, leader_timeout_ms=20_000)
 
 
 class WatchedCluster(Cluster):
-    """`told`: the true time and the cluster's time, in seconds, of each answer that a client could have got."""
+    """`told`: the true time and the cluster's time, in seconds, of each reply that a client could have got."""
 
     def __init__(self, *arguments, timeouts=RARE_HEARTBEATS, **settings):
         super().__init__(*arguments, timeouts=timeouts, **settings)
@@ -45,7 +45,7 @@ class WatchedCluster(Cluster):
                 self.world.stop()
 
     def sleep_with(self, fast):
-        """All replicas sleep, and the clocks of one run fast. The world's time skips that, so `told` begins anew."""
+        """All replicas sleep, and the clocks of one run fast. The world's time skips that, so `told` starts over."""
         for replica in self.replicas:
             replica.slept_ns += round(OUTAGE_S * SECOND * (1.019 if replica is fast else 1))
         self.told.clear()
@@ -76,7 +76,7 @@ class WatchedCluster(Cluster):
         self.run(seconds)
 
     def check_told(self):
-        """The time never goes back, which would leave stamps ahead of it; and it gains no more than holders allow for."""
+        """The time never goes back, which would leave timestamps ahead of it; and it gains no more than holders allow for."""
         highest_s, slowest_s = -float("inf"), float("inf")
         for true_s, told_s in self.told:
             highest_s, slowest_s = max(highest_s, told_s), min(slowest_s, SHARE * told_s - true_s)
@@ -122,7 +122,8 @@ def test_a_leader_whose_clock_has_drifted_ahead_is_cut_off_as_soon_as_it_has_hea
 def lose_the_time(name, n):
     """The leader restarts, and meets only followers that were away with slow clocks. So the time goes back by 38 s.
 
-    Returns the cluster, those followers, the ones that are cut off with the former time, and a request with a stamp of that time.
+    Returns the cluster, those followers, the ones that are cut off with the previous time, and a
+    request with a timestamp of that time.
     """
     cluster = WatchedCluster(name, n=n, durability="disk", timeouts=NO_SUSPICION)
     leader, *followers = cluster.replicas

@@ -172,7 +172,7 @@ def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
 
 
 def deafen(monkeypatch, replicas, source):
-    """These replicas lose the answers about the time from one other."""
+    """These replicas lose the replies about the time from one other."""
     for replica in replicas:
         keeper = replica.node.clock.keeper
         monkeypatch.setattr(keeper, "hear", lambda peer, *rest, hear=keeper.hear: peer == source or hear(peer, *rest))
@@ -188,7 +188,7 @@ def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatc
 
 
 def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_ones_follower(monkeypatch):
-    """The former leader believes that it hears a majority: a replica that says that it is busy names no view."""
+    """The previous leader believes that it hears from a majority: a replica that says that it is busy names no view."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
     previous, successor, follower = cluster.replicas
     monkeypatch.setattr(previous.node.detector, "hears_majority", lambda: True)
@@ -216,7 +216,7 @@ def test_a_cluster_grows_only_when_all_members_that_run_have_the_time(monkeypatc
 
 
 def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatch):
-    """It has missed a new origin. Alone, it would go on with its former time, however far that is ahead."""
+    """It has missed a new origin. Alone, it would go on with its previous time, however far that is ahead."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
     previous, leader, staying = cluster.replicas
     with monkeypatch.context() as deaf:

@@ -1,4 +1,4 @@
-"""What is not committed has a bound: a replica takes no more requests beyond it, until the others tell it what is committed."""
+"""The uncommitted log is bounded: at the limit, a replica accepts no requests until it learns of more commits."""
 
 from __future__ import annotations
 

@@ -268,7 +268,7 @@ def just_begun(name, codes):
 
 
 def first_count(stage, ms):
-    """The answer to a call of version 2, with which a cluster's log begins."""
+    """The reply to a call of version 2, with which a cluster's log begins."""
     handle = stage.call(stage.client(), CODEC.encode("count"))
     stage.run(ms * MS)
     return CODEC.decode("count", stage.results[handle])
@@ -336,7 +336,7 @@ def test_an_upgrade_that_fails_leaves_the_old_version_and_is_not_tried_again(nam
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("code", [First, Second])
 def test_a_replica_that_starts_after_a_failed_upgrade_does_not_execute_it_again(code, durable):
-    """The former code does not know its version, and with mended code it would succeed here alone."""
+    """The previous code does not know its version, and with fixed code it would succeed here alone."""
     cluster = Cluster("adaptive", durable=durable)
     assert cluster.call("add", 1) == 1
     for index in (2, 1, 0):
@@ -397,7 +397,7 @@ def test_settings_that_decide_outcomes_come_by_the_log() -> None:
     assert {len(replica.state.sessions.records) for replica in cluster.replicas} == {2}
 
 
-# The seal
+# The configuration barrier
 
 
 def sealed(cluster: Cluster, reached: tuple[int, ...] = (0, 1, 2)) -> None:

@@ -51,9 +51,10 @@ def begin() -> tuple[Stage, list[MultiPaxosReplica], Client]:
 
 
 def merging_while_it_fetches(begins_epoch: bool = False) -> tuple[Stage, list[MultiPaxosReplica]]:
-    """r1, which is to lead view 1, has r2's vote, and fetches what r2 knows to be committed: its answer comes from r0.
+    """r1, which is to lead view 1, has r2's vote, and fetches what r2 knows to be committed: its reply comes from r0.
 
-    `begins_epoch`: whether that is the state with which the epoch began, so that r1 alone could start no view.
+    `begins_epoch`: whether that is the state with which the epoch began, so that r1 alone could
+    start no view.
     """
     stage, replicas, client = begin()
     r0, r1, r2 = replicas
@@ -288,7 +289,7 @@ def test_the_log_of_a_view_that_was_left_is_not_taken_for_that_of_the_next() -> 
 
 
 def test_a_configuration_for_a_view_that_never_began_is_not_in_a_later_one() -> None:
-    """Its leader has decided anew by then."""
+    """Its leader has decided again by then."""
     stage, (r0, r1, _), _ = begin()
     r0.view_change.configure(Configuration(1, 7))
     stage.lose()

@@ -1,4 +1,4 @@
-"""What a replica has heard in one view says nothing in the next: no other test fails if it is kept."""
+"""Per-view state must be reset at a view change. No other test fails if it is kept."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def change_view(stage: Stage, replicas: list[AdaptiveReplica]) -> None:
 
 
 def test_a_prepare_that_came_too_early_ends_with_its_view() -> None:
-    """r2 has the second of two Prepares when the view ends. In the next view, another entry stands before its place."""
+    """r2 has the second of two Prepares when the view ends. In the next view, another entry precedes its position."""
     stage, replicas, (one, two, three) = begin(3)
     r0, r1, r2 = replicas
     r0.slow_path.need()

@@ -18,7 +18,7 @@ def request(n: int) -> tuple[OperatorRequest[TransferReply], RecordingPort, list
 
 
 def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int) -> int:
-    """A leader answers a probe twice. Returns the nonce of the one question that it gets."""
+    """A leader answers a probe twice. Returns the nonce of the one request that it gets."""
     node.on_timer("ask")
     probe = dict(port.take_sent())[leader]
     for _ in range(2):

@@ -114,7 +114,7 @@ def test_a_backup_takes_no_piece_that_was_damaged_on_its_way() -> None:
 
 
 def test_a_backup_takes_only_what_follows() -> None:
-    """Each answer comes again after all later ones, and so does what was never asked for. Nothing is lost, so no time passes."""
+    """Each reply comes again after all later ones, and so does what was never asked for. Nothing is lost, so no time passes."""
     backup = Backup()
     wanted = backup.copy(0).state.snapshot()
     node = backup.stage.nodes[BACKUP]
@@ -140,7 +140,7 @@ def test_a_backup_takes_only_what_follows() -> None:
 
 
 def test_a_backup_that_is_complete_takes_nothing_more():
-    """A replica that was asked before answers late, with the first piece of a newer checkpoint. The file is about to be closed."""
+    """A replica that was asked before answers late, with the first chunk of a newer checkpoint. The file is about to be closed."""
     backup = Backup()
     leader = backup.copy(0)
     wanted = leader.state.snapshot()

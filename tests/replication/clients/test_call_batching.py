@@ -99,7 +99,7 @@ def test_a_request_is_no_larger_than_a_datagram_unless_one_operation_is() -> Non
 
 
 def test_large_results_make_small_requests() -> None:
-    """Their answers would not fit a datagram."""
+    """Their replies would not fit a datagram."""
     caller = Caller(client_sessions=1)
     caller.call(b"first")
     caller.answer(caller.sent()[0], (bytes(600),))

@@ -1,4 +1,4 @@
-"""What a client says of a call that nobody answered, by what has left its machine."""
+"""The error of an unanswered call depends on whether any message left the client's machine."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class LinkPort(RecordingPort):
 
 
 def ends_of(up: Iterable[int], calls: dict[bytes, int]) -> dict[bytes, str]:
-    """How calls end that travel in one request and get no answer. Messages leave in the ticks `up`; `calls` has each call's patience."""
+    """How calls end that travel in one request and get no reply. Messages leave in the ticks `up`; `calls` has each call's timeout."""
     port = LinkPort(1 << 41)
     client = LeaderClient(port, CONFIG)
     ended: dict[bytes, Any] = {}

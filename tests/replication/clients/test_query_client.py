@@ -19,7 +19,7 @@ MS = 1_000_000
 class Reader:
     """A client of `n` replicas. So many `needed` must agree, r0 among them, which leads; by default all.
 
-    `placed`: what needs a place in the log, and since when that is known.
+    `placed`: what needs a log entry, and since when that is known.
     """
 
     def __init__(self, n: int = 3, needed: int = 3, began_ns: int = 0, **limits: int) -> None:
@@ -83,7 +83,7 @@ def test_as_many_queries_travel_together_as_fit_a_datagram() -> None:
 
 
 def test_only_replicas_answer_queries() -> None:
-    """An answer has a result for each operation."""
+    """A reply has a result for each operation."""
     reader = Reader()
     (query,) = reader.read(b"x")
     for source in range(3):
@@ -111,7 +111,7 @@ def test_after_a_disagreement_all_calls_are_operations_for_a_while() -> None:
 
 
 def test_a_call_that_ends_soon_is_an_operation_at_once() -> None:
-    """There is no time to wait for all replicas, and then to begin anew."""
+    """There is no time to wait for all replicas, and then to start over."""
     reader = Reader()
     assert reader.read(b"hasty", timeout_ns=2 * reader.patience_ns - 1) == []
     assert reader.placed == [(b"hasty", 0)]
@@ -158,7 +158,7 @@ def test_queries_wait_for_those_under_way_and_have_no_more_operations_than_reque
 
 
 def test_large_results_make_small_queries() -> None:
-    """Replicas answer no more than fits a datagram. The rest would need a place in the log."""
+    """Replicas answer no more than fits a datagram. The rest would need a log entry."""
     reader = Reader(max_datagram_bytes=1_000)
     reader.answer(reader.read(b"x")[0], *[bytes(300)] * 3)
     assert [len(query.operations) for query in reader.read(*[b"x"] * 6)] == [2, 2, 2]

@@ -1,4 +1,4 @@
-"""What a client sends again when a leader announces its view, an operator skips a request, a session is refused, or a query fails."""
+"""A client's retransmissions when a leader announces its view, an operator skips a request, a session is refused, or a query fails."""
 
 import pytest
 from test_session_client import MS, with_session
@@ -12,7 +12,7 @@ from stretto.replication.messages import ANNOUNCEMENT, Reply, ResultReply, TimeR
 
 
 def answer(name, view, session, number=0, summary=b""):
-    """An answer that does not complete a request by itself."""
+    """A reply that does not complete a request by itself."""
     if name == "adaptive":
         return AdaptiveReply(view, 1, summary, session, number, (b"",), SPECULATIVE, False)
     if name == "speculative":

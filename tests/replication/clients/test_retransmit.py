@@ -21,8 +21,9 @@ SHORTEST = 4
 class Distant:
     """A client and its cluster. The test says what is lost, and how long answers take. All times are in ticks.
 
-    `copies`: when each request with operations was sent, by its first operation; `lose(operation, copy)`: whether a copy is lost, the first
-    of which is 0; `round_trip`: how long after any other copy an answer comes.
+    `copies`: when each request with operations was sent, by its first operation; `lose(operation,
+    copy)`: whether a copy is lost, the first of which is 0; `round_trip`: how long after any other
+    copy a reply comes.
     """
 
     def __init__(self, **limits: int) -> None:
@@ -111,7 +112,8 @@ def test_a_loss_costs_the_shortest_time_however_many_there_are() -> None:
 def test_requests_are_not_sent_twice_for_long_though_answers_take_long(round_trip: int) -> None:
     """Copies would make a long queue longer.
 
-    Not so for round trips up to a quarter longer than the client waits: it cannot tell then that the answer is not to the copy.
+    Not so for round trips up to a quarter longer than the client waits: it cannot tell then that
+    the reply is not to the copy.
     """
     cluster = Distant()
     cluster.round_trip = round_trip
@@ -167,7 +169,7 @@ def test_one_request_without_an_answer_says_nothing_while_others_have_theirs() -
 
 
 def test_what_was_lost_is_sent_again_as_soon_as_the_network_takes_it() -> None:
-    """Not what has just been sent for the first time: it is under way. The answer that comes then is none to an earlier copy."""
+    """Not what has just been sent for the first time: it is under way. The reply that comes then is none to an earlier copy."""
     cluster = with_sessions(2)
     cluster.lose = lambda operation, copy: True
     cluster.call(b"old")

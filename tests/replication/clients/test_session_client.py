@@ -45,7 +45,7 @@ def members(count: int) -> Membership:
 
 
 def final(name: str, request: Request, results: Results | None) -> Message:
-    """An answer that completes the request by itself."""
+    """A reply that completes the request by itself."""
     of = request.session, request.number
     if name == "adaptive":
         return AdaptiveReply(0, 1, b"", *of, results, COMMITTED, False)
@@ -208,7 +208,7 @@ def test_a_client_stays_with_its_sequencer_if_there_is_none_with_that_number() -
 
 @pytest.mark.parametrize("name", ["adaptive", "nopaxos", "multipaxos"])
 def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: str) -> None:
-    """In the old life, r1 led view 4, and used the second sequencer. In the new one, r0 leads view 0 with the first."""
+    """In the old cluster, r1 led view 4, and used the second sequencer. In the new one, r0 leads view 0 with the first."""
     caller = with_session(name)
 
     def spoken(view: int, request: Request) -> Message:
@@ -229,7 +229,7 @@ def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: st
 
 @pytest.mark.parametrize("is_doubted", [False, True])
 def test_a_session_that_a_minority_says_is_of_another_life_is_given_up_with_its_call(is_doubted: bool) -> None:
-    """The other replicas may be down, or deaf to clients. Every later call would time out too."""
+    """The other replicas may be down, or unreachable from clients. Every later call would time out too."""
     caller = with_session("adaptive")
     (request,) = caller.begin(b"", timeout_ns=10 * MS)
     if is_doubted:
@@ -369,7 +369,7 @@ def test_what_was_not_answered_is_asked_of_other_members_at_once() -> None:
 
 
 def test_what_the_former_members_have_answered_counts_no_more() -> None:
-    """They were in view 7. In the next epoch, views begin anew."""
+    """They were in view 7. In the next epoch, views start over."""
     caller = with_session("adaptive")
     request = caller.call()
 
@@ -388,7 +388,7 @@ def test_what_the_former_members_have_answered_counts_no_more() -> None:
 
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
 def test_who_leads_is_learnt_anew_from_other_members(name: str) -> None:
-    """r1 led view 4 of the former epoch; r0 leads view 0 of this one."""
+    """r1 led view 4 of the previous epoch; r0 leads view 0 of this one."""
     caller = with_session(name)
     for view in (4, 0):
         message: Any = final(name, caller.call(), (b"",))

@@ -25,7 +25,7 @@ class Program:
         self.answers: list[tuple[bytes, int | str]] = []
 
     def read(self, operation: bytes, timeout_ms: int) -> StaleQuery:
-        """Ask, and return the question."""
+        """Ask, and return the request."""
         self.reader.read(operation, 0, timeout_ms * MS, self._taker(operation))
         ((observer, request),) = self.port.take_sent()
         assert isinstance(request, StaleQuery)

@@ -18,7 +18,8 @@ TEA: MadeEvents = ((0, "orders", b"\xc0"),)
 class Subscription:
     """A subscriber that wants what comes after position 5, and what it has told.
 
-    `source`, `number`, `after`: whom it has asked last, and that question; `takes`: whether it takes more after each answer.
+    `source`, `number`, `after`: whom it has asked last, and that request; `takes`: whether it takes
+    more after each reply.
     """
 
     def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0, life: bytes = b"life") -> None:
@@ -49,13 +50,13 @@ class Subscription:
         return len(asked)
 
     def answer(self, last: int | None, *events: int, number: int | None = None) -> None:
-        """The replica that was asked last answers, as the leader."""
+        """The replica that was asked last replies, as the leader."""
         made = tuple((position, TEA) for position in events)
         self.node.on_message(self.source, Published(number or self.number, b"life", self.source, last, made))
         self.look()
 
     def wait(self) -> int:
-        """Let time pass until its timer fires. Returns how many questions it asks then."""
+        """Let time pass until its timer fires. Returns how many requests it sends then."""
         self.port.advance(self.port.timers.pop("ask") - self.port.now_ns)
         self.node.on_timer("ask")
         return self.look()
@@ -72,7 +73,7 @@ def test_it_has_begun_with_the_first_answer_that_has_what_it_wants() -> None:
 
 
 def test_it_takes_each_event_once() -> None:
-    """An answer may come twice while nobody takes more, and that to an earlier question after the last one."""
+    """A reply may come twice while nobody takes more, and that to an earlier request after the last one."""
     subscription = Subscription(1)
     subscription.takes = False
     subscription.answer(7, 7)
@@ -132,7 +133,7 @@ def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
 
 
 def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
-    """That replica still takes itself for the leader, and has no news. Of the others, one is down."""
+    """That replica still takes itself for the leader, and has no new events. Of the others, one is down."""
     subscription = Subscription(5)
     node, port, cut_off = subscription.node, subscription.port, subscription.source
     subscription.answer(5)

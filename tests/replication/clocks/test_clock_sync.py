@@ -339,7 +339,7 @@ def test_a_call_after_a_break_ends_too_if_the_time_is_still_unknown() -> None:
 
 
 def test_a_client_that_only_a_minority_hears_makes_do_with_its_clocks() -> None:
-    """As when one of three has ended, and another hears no client. It gives the others some time to answer."""
+    """As when one of three has ended, and another hears no client. It gives the others some time to reply."""
     port = ClockPort(CLIENT, replicas=3)
     client = AdaptiveClient(port, CONFIG)
     client.call(b"x", lambda outcome: None)
@@ -466,7 +466,7 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
 @pytest.mark.parametrize("reported_n", [1, 3])
 @pytest.mark.parametrize("reads", [False, True])
 def test_the_number_of_members_holds_for_one_life(reported_n, reads):
-    """A restored cluster has reached the epoch that the client knows from the former life."""
+    """A restored cluster has reached the epoch that the client knows from the previous cluster."""
     config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
     port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
     server = Server(server_port, config, 0, ServiceMachine(KeyValueStore), BOOTSTRAP)

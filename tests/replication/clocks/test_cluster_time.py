@@ -21,7 +21,7 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 
 
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
-    """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
+    """A reply that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
     now_ns, is_stale = port.now_ns, quality is STALE
     view = port.group.view if hasattr(port, "group") else 0  # a replica counts only replies from its own view
     age_ns = stale_ns if is_stale else 0
@@ -80,7 +80,7 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
 
 @pytest.mark.parametrize(("ahead_ms", "taken_ms"), [(230, 0), (500, 500)])
 def test_a_new_leader_takes_an_older_time_only_if_steering_and_drift_do_not_explain_it(ahead_ms, taken_ms):
-    """A holder may have heard only the former leader and the follower whose time is younger."""
+    """A holder may have heard only the previous leader and the follower whose time is younger."""
     port, clock = clock_of()
     clock.keeper.offset_ns, clock.keeper._confirmed_ns = T + ahead_ms * MS, port.now_ns - 2_900 * MS
     clock.on_time_reply(1, replace(reply(port, FRESH), age_ns=500 * MS))
@@ -189,7 +189,7 @@ def test_a_replica_that_has_not_entered_its_view_does_not_ask_its_leader_in_retu
 
 
 def test_a_replica_that_has_never_answered_is_asked_in_return_once_in_an_interval():
-    """If the answers of both are lost, they would ask each other as fast as the network allows."""
+    """If the replies of both are lost, they would ask each other as fast as the network allows."""
     port, clock = clock_of(1)
     for _ in range(2):
         clock.on_timer()
@@ -318,7 +318,7 @@ def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
 
 @pytest.mark.parametrize("end", [(ReplicatedState, "proposed_membership"), (Group, "successor")], ids=["proposed", "committed"])
 def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch, end):
-    """The next members may have gone on long ago, with a time that is ahead. A lease with our stamp would end early among them."""
+    """The next members may have gone on long ago, with a time that is ahead. A lease with our timestamp would end early among them."""
     port, clock = clock_of(0)
     hear(clock, port, 0, 0)
     monkeypatch.setattr(*end, lambda _: "the next members")
@@ -351,7 +351,7 @@ def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecess
         port.advance(MS)
         clock.on_timer()
         clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    if is_in_doubt:  # only later answers count
+    if is_in_doubt:  # only later replies count
         port.advance(MS)
         clock.keeper.doubt(port.boot_ns)
     era = (0, 0, 0, 7) if has_missed_era else clock.keeper.era
@@ -372,7 +372,7 @@ def test_a_follower_gives_a_new_origin_to_clients_only_when_a_majority_has_it():
 
 
 def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
-    """The next stamp could be ahead of that again, and changes of leader would add the leads up."""
+    """The next timestamp could be ahead of that again, and changes of leader would add the leads up."""
     port, clock = clock_of()
     commit(clock, T + LEAD_NS)
     clock.on_time_reply(1, reply(port, FRESH))
@@ -447,7 +447,7 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
 
 
 def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
-    """They may go on without it. A call with its stamp would then be ahead of the time, and wait for a replica that accepts it."""
+    """They may go on without it. A call with its timestamp would then be ahead of the time, and wait for a replica that accepts it."""
     port, clock = clock_of()
     era = (0, 0, 0, 7)
     clock.keeper.offset_ns, clock.keeper.era, clock.keeper._steered_ns, clock.keeper.view = T, era, -HOUR, 0
@@ -461,7 +461,7 @@ def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
 
 
 def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
-    """The next leader would lower it by what may have been steered since, far below the stamps of calls."""
+    """The next leader would lower it by what may have been steered since, far below the timestamps of calls."""
     port, clock = clock_of()
     for source in (1, 2):
         clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=200_000 * MS), era=(0, 0, 0, 7)))
@@ -471,7 +471,7 @@ def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
 
 
 def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_former_view():
-    """The others may still take a new origin from the former leader, and make a majority for it that this one does not hear of."""
+    """The others may still take a new origin from the previous leader, and make a majority for it that this one does not hear of."""
     port, clock = clock_of(1)
     clock.group.view = clock.group.last_normal_view = 1
     clock.on_time_reply(2, replace(reply(port, FRESH), view=0))
@@ -491,7 +491,7 @@ def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_former_leader_fresh(
 
 
 def test_a_leader_stamps_its_own_entry_only_with_a_time_that_it_gives_to_clients():
-    """An upgrade may enter the log views later, and nobody judges its stamp."""
+    """An upgrade may enter the log views later, and nobody judges its timestamp."""
     port, clock = clock_of()
     clock.on_time_reply(1, replace(reply(port, STALE), era=(0, 0, 0, 7)))
     clock.on_time_reply(2, replace(reply(port, STALE), era=(0, 0, 0, 7)))
@@ -502,7 +502,7 @@ def test_a_leader_stamps_its_own_entry_only_with_a_time_that_it_gives_to_clients
 
 @pytest.mark.parametrize(("status", "told_view"), [(Status.NORMAL, 0), (Status.NORMAL, 6), (Status.LOST_STATE, 3)])
 def test_a_follower_takes_only_the_time_of_the_view_that_it_is_in(status, told_view):
-    """A late answer from its leader's former view would make it forget the latest origin."""
+    """A late reply from its leader's previous view would make it forget the latest origin."""
     port, clock = clock_of(1)
     clock.group.view = clock.group.last_normal_view = 3
     clock.on_time_reply(0, replace(reply(port, KEPT), view=3, era=(0, 3, 0, 8)))

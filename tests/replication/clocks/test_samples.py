@@ -1,4 +1,4 @@
-"""What a reading makes of slow, late and repeated answers about the time."""
+"""Time readings under slow, late and duplicated replies."""
 
 import pytest
 from test_clock_sync import HOUR, MS, T
@@ -9,7 +9,7 @@ from stretto.replication.messages import TimeReply
 
 
 def errors_ms(trips_ms):
-    """How far a reading is ahead after each answer that counts. A trip: the delays of question and answer, and what the time has lost."""
+    """How far a reading is ahead after each reply that counts. A trip: the delays of request and reply, and what the time has lost."""
     reading, errors = Reading(), []
     for second, (out_ms, back_ms, lost_ms) in enumerate([(0, 0, 0), *trips_ms]):
         sent_ns = second * INTERVAL_NS
@@ -22,7 +22,7 @@ def errors_ms(trips_ms):
 @pytest.mark.parametrize("ms_a_second", [-90, 1, 20, 90])
 @pytest.mark.parametrize("jitter_ms", [0, 200])
 def test_slow_questions_hide_no_steering_or_drift_however_the_delays_vary(ms_a_second, jitter_ms):
-    """A reading is never ahead, and it is behind by no more than the delay of an answer."""
+    """A reading is never ahead, and it is behind by no more than the delay of a reply."""
     errors = errors_ms([(700 - second % 3 * 200, second % 2 * jitter_ms, second * ms_a_second) for second in range(30)])
     assert -jitter_ms <= min(errors) <= max(errors) <= 0
 

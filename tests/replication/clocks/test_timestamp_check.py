@@ -1,4 +1,4 @@
-"""Which stamps a replica allows."""
+"""The check of request timestamps."""
 
 import pytest
 from msgspec.structs import replace

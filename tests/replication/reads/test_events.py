@@ -142,7 +142,7 @@ def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
 
 @pytest.mark.parametrize("known", [b"", b"former"])
 def test_a_subscription_ends_if_the_cluster_is_started_anew(known: bytes) -> None:
-    """Positions of another life say nothing. A subscriber may know its life from its last event, or from an earlier answer."""
+    """Positions of another cluster say nothing. A subscriber may know its cluster ID from its last event, or from an earlier reply."""
     config = ClusterConfig((Member("127.0.0.1", 1),))
     port = RecordingPort(CLIENT)
     ends, heard = list[StrettoError](), list[object]()
@@ -182,7 +182,7 @@ class Teller(Log):
         self.events.tell(self.state.take_news())
 
     def ask(self, after: int, *topics: str) -> Published:
-        """The answer to a subscriber."""
+        """The reply to a subscriber."""
         self.port.take_sent()
         self.events.on_subscribe(CLIENT, Subscribe(1, after, topics))
         return self.heard_by_subscriber()
@@ -351,7 +351,7 @@ def test_who_waits_beyond_a_checkpoint_gets_the_events_that_are_committed_with_i
 
 
 def subscriber_of(n: int, after: int | None) -> tuple[Subscriber, RecordingPort, list[StrettoError]]:
-    """A subscriber that wants no more than one answer at a time, its port, and how it has ended."""
+    """A subscriber that wants no more than one reply at a time, its port, and how it has ended."""
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=1_000))
     port, ends = RecordingPort(CLIENT), list[StrettoError]()
     return Subscriber(port, config, (), after, CLUSTER_ID, lambda: None, lambda events: False, ends.append), port, ends
@@ -461,7 +461,7 @@ def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
 
 
 def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> None:
-    """That question names no position, so its second answer names a later one. The events between the two are lost on their way."""
+    """That request names no position, so its second reply names a later one. The events between the two are lost on their way."""
     port = RecordingPort(CLIENT)
     subscriber = Subscriber(port, ClusterConfig((Member("127.0.0.1", 1),)), (), None, b"", lambda: None, lambda events: True, pytest.fail)
     ((_, first),) = port.take_sent()

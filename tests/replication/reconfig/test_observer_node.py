@@ -72,7 +72,7 @@ def test_it_says_so_to_all_members_until_it_is_one() -> None:
 
 
 def test_an_answer_to_a_former_process_at_its_address_is_not_for_a_reader() -> None:
-    """The observer may still have a question of that one, which waits for a newer state."""
+    """The observer may still have a request of that one, which waits for a newer state."""
     numbers = set[int]()
     for seed in range(2):
         port = RecordingPort(OWN, seed=seed)
@@ -144,7 +144,7 @@ def test_an_observer_that_has_become_a_member_leaves_the_state_to_the_replica():
 
 
 def test_an_observer_takes_only_an_answer_about_its_own_log():
-    """A late question of a former life can name the same position."""
+    """A late request of a previous cluster can name the same position."""
     port = RecordingPort(OWN)
     node = observe(port)
     node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
@@ -174,7 +174,7 @@ def configuration(state, **changes):
 
 
 def following(port):
-    """An observer that knows the life of a cluster with a checkpoint every other operation."""
+    """An observer that knows the cluster ID of a cluster with a checkpoint every other operation."""
     config = msgspec.structs.replace(CONFIG, limits=Limits(checkpoint_operations=2))
     node = Observer(port, RecordingPort(0), config, PLACES[5], newest(Counters), LeaderClient(RecordingPort(OWN + 2), config), ignore_event)
     node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))

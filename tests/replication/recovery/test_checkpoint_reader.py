@@ -78,7 +78,7 @@ def new_state() -> ReplicatedState:
 
 
 class Reader:
-    """Reads one checkpoint after the other, as another replica that recovers. `pieces`: what all readers have seen, by place."""
+    """Reads one checkpoint after the other, as another replica that recovers. `pieces`: what all readers have seen, by cursor."""
 
     def __init__(self, state: ReplicatedState, pieces: dict[Any, bytes]) -> None:
         self.state = state
@@ -89,7 +89,7 @@ class Reader:
         self.finished = 0
 
     def read(self, at: dict[int, Any]) -> None:
-        """Read the next piece. `at`: the whole state at each position."""
+        """Read the next chunk. `at`: the whole state at each position."""
         checkpoint = self.checkpoint
         if checkpoint is None:
             self.checkpoint = checkpoint = self.state.checkpoint
@@ -156,7 +156,7 @@ def grow(state: ReplicatedState, count: int, at: dict[int, Any] | None = None) -
 
 
 def test_a_checkpoint_can_be_read_in_pieces_of_any_size() -> None:
-    """By two at a time, each at its own place."""
+    """By two at a time, each at its own cursor."""
     state = new_state()
     grow(state, 15)
     state.commit_up_to(16)
@@ -184,7 +184,7 @@ def test_a_checkpoint_can_be_read_in_pieces_of_any_size() -> None:
 
 
 def test_a_checkpoint_can_be_read_to_its_end_however_fast_the_log_grows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between two pieces, more operations come than it hears of at a time. Nothing is kept of it then."""
+    """Between two chunks, more operations come than it hears of at a time. Nothing is kept of it then."""
     monkeypatch.setattr(checkpoints, "AT_ONCE", 5)
     state, at = new_state(), dict[int, Any]()
     reader = Reader(state, {})

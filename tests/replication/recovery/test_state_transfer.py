@@ -1,4 +1,4 @@
-"""What a transfer takes, piece by piece: only what follows what it has, and nothing at or below what is committed."""
+"""State transfer accepts only the next chunk, and nothing at or below the committed position."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_question_for_a_position_before_the_first_is_ignored() -> None:
 
 
 def test_what_a_follower_has_matched_is_not_fetched_again() -> None:
-    """A late answer to its question speaks of positions that it has compacted itself: nobody could give it those."""
+    """A late reply to its request speaks of positions that it has compacted itself: nobody could give it those."""
     stage = Stage(MULTIPAXOS, 3, NullMachine, limits=Limits(checkpoint_operations=3))
     client = stage.client()
     for _ in range(12):
@@ -183,7 +183,7 @@ def test_only_the_time_since_the_question_tells_how_long_an_answer_takes() -> No
 
 
 def test_a_late_answer_makes_the_next_wait_longer_and_a_long_transfer_does_not() -> None:
-    """Each entry takes as long as a question is waited for."""
+    """Each entry takes as long as a request is waited for."""
     stage, r2 = repairing()
     interval_ns = stage.config.timeouts.ns("retransmit")
     for position in range(1, 5):
@@ -201,7 +201,10 @@ def test_the_silence_of_one_replica_says_nothing_about_the_next() -> None:
 
 
 def test_who_hears_again_what_it_fetches_goes_on() -> None:
-    """A view says several times how it has begun. An earlier target does begin anew: who knew of the later one may be gone."""
+    """A view says several times how it has begun.
+
+    An earlier target does restart the transfer: the replica that knew of the later one may be gone.
+    """
     _, r2 = repairing()
     r2.on_message(0, entries(1, 2, r2.group.life))
     requests = []
@@ -222,7 +225,7 @@ def test_a_repair_does_not_end_with_entries_that_are_not_the_committed_ones() ->
 
 
 def test_a_giver_goes_on_as_long_as_the_questions_are_for_one_checkpoint() -> None:
-    """Places in two checkpoints are often equal. What is asked for says how large the next chunk may be."""
+    """Cursors in two checkpoints are often equal. What is asked for says how large the next chunk may be."""
     upload = Upload(FetchCheckpoint(0, b"", b"", 40))
     upload.begin(12, b"h" * 16)
     upload.sent(chunk(12), 0)

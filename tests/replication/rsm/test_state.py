@@ -531,7 +531,7 @@ def test_a_log_that_lacks_what_is_committed_here_contradicts_it() -> None:
 
 
 def test_a_request_that_was_refused_or_dropped_is_known_by_the_log() -> None:
-    """The session table does not have its session, so its last place in the log counts, but not what is known to be committed."""
+    """The session table does not have its session, so its last position in the log counts, but not what is known to be committed."""
     state = ReplicatedState(Tape(), 1, NEVER)
     session = opened(state, 1)
     state.append_all([request(999, 5), request(session, 1), request(999, 7), request(999, 6)])
@@ -568,7 +568,7 @@ def test_a_configuration_that_is_none_changes_nothing(operations: tuple[bytes, .
 
 
 class Desk(Tape):
-    """A tape that also answers questions: b"?" changes nothing, b"!" is interrupted, and a number asks for a result of so many bytes."""
+    """A tape that also answers requests: b"?" changes nothing, b"!" is interrupted, and a number asks for a result of so many bytes."""
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
         if operation == b"!":
@@ -900,7 +900,7 @@ def test_entries_that_nobody_needs_any_more_are_dropped_soon(monkeypatch: pytest
 
 @pytest.mark.parametrize(("is_large", "positions"), [(True, [4, 8, 12, 16, 20]), (False, [4, 16])])
 def test_a_state_that_is_copied_for_each_checkpoint_has_fewer_of_them(is_large: bool, positions: list[int]) -> None:
-    """The larger it is, the fewer. One that can be read in pieces has them as often as a small one, until it is much larger."""
+    """The larger it is, the fewer. One that can be read in chunks has them as often as a small one, until it is much larger."""
     state = ReplicatedState(Scale() if is_large else Tape(), 10, 4)
     state.checkpoints.size = 16 * 64
     session = opened(state, 1)
@@ -939,7 +939,7 @@ def test_a_piece_of_the_log_has_as_many_entries_as_fit_and_at_least_one() -> Non
 
 
 def test_a_refused_request_is_known_until_it_is_undone() -> None:
-    """Its client asks for the answer again, and has no session whose record could tell that the log has it."""
+    """Its client asks for the reply again, and has no session whose record could tell that the log has it."""
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     unknown = request(session + 1, 7)
