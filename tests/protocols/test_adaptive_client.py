@@ -86,7 +86,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("name", list(ENDS))
-def test_the_end_is_the_same_in_every_order(name: str) -> None:
+def test_the_outcome_is_independent_of_reply_order(name: str) -> None:
     n, replies, done = ENDS[name]
     assert {is_done(n, list(order)) for order in permutations(replies)} == {done}
 
@@ -97,12 +97,12 @@ def test_a_higher_view_starts_a_new_tally() -> None:
     assert is_done(3, [(2, 0, LEADERS, MATCHED), (1, 1, LEADERS, SPECULATIVE), (2, 1, LEADERS, MATCHED)])
 
 
-def test_an_older_answer_that_was_overtaken_does_not_replace_one_that_is_the_leaders() -> None:
+def test_an_older_reply_that_was_overtaken_does_not_replace_one_that_is_the_leaders() -> None:
     replies = [(0, 0, LEADERS, SPECULATIVE), (1, 0, LEADERS, SPECULATIVE), (1, 0, OTHER, SPECULATIVE)]
     assert is_done(5, [*replies, (2, 0, LEADERS, SPECULATIVE), (3, 0, LEADERS, SPECULATIVE)])
 
 
-def test_a_replica_that_has_appended_the_request_again_answers_with_its_present_log() -> None:
+def test_a_replica_that_has_appended_the_request_again_replies_with_its_present_log() -> None:
     """It has taken over the leader's entry before the request, which is still its own."""
     again = [(0, 0, LEADERS, SPECULATIVE), *((i, 0, log, SPECULATIVE) for i in (1, 2) for log in (OTHER, LEADERS))]
     assert {is_done(3, order) for order in orders(again)} == {True}

@@ -85,7 +85,7 @@ def test_a_client_sends_to_the_sequencer_of_the_highest_view() -> None:
         stage.lose()
 
 
-def test_a_client_counts_answers_that_equal_the_leaders_in_one_view() -> None:
+def test_a_client_counts_replies_that_equal_the_leaders_in_one_view() -> None:
     stage, client = stage_with_client(5)
     ((session, _),) = client.snapshot()["idle"]
     handle = stage.call(client, b"x")
@@ -127,7 +127,7 @@ def test_a_sequencer_stamps_for_the_highest_view_that_asked_and_counts_from_one(
     assert sequencer.metrics()["ignored_messages"]["request that names another client"] == 5
 
 
-def test_a_leader_that_asks_again_for_its_session_gets_a_sign_of_life():
+def test_a_leader_that_asks_again_for_its_session_gets_a_heartbeat():
     """Each request puts the next regular one off. With a short timeout, the replicas suspected the sequencer for ever."""
     stage = Stage(NOPAXOS, 3, NullMachine)
     for signs in (0, 3):
@@ -136,7 +136,7 @@ def test_a_leader_that_asks_again_for_its_session_gets_a_sign_of_life():
         assert len(stage.waiting(SequencerAlive)) == signs
 
 
-def test_a_late_session_of_a_former_life_holds_up_no_call():
+def test_a_late_session_of_a_previous_cluster_delays_no_call():
     stage = Stage(NOPAXOS, 3, NullMachine)
     for sequencer in (3, 4):
         stage.nodes[sequencer].on_message(0, OpenSession(3_000, bytes(16)))
@@ -145,7 +145,7 @@ def test_a_late_session_of_a_former_life_holds_up_no_call():
     assert stage.results[call] == b""
 
 
-def test_a_sequencer_gives_no_number_twice_when_lives_alternate():
+def test_a_sequencer_reuses_no_number_when_cluster_ids_alternate():
     stage = Stage(NOPAXOS, 3, NullMachine)
     for life in (b"a", b"b", b"a"):
         stage.nodes[4].on_message(0, OpenSession(0, life))

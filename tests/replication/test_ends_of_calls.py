@@ -16,7 +16,7 @@ def started():
     return stage.nodes[0]
 
 
-def test_a_call_that_nobody_ended_is_found():
+def test_an_unprocessed_commit_batch_violates_the_invariants():
     leader = started()
     leader.check_invariants()
     leader.normal_case.terms = None  # as any call on the general way does first
@@ -29,7 +29,7 @@ def test_a_call_that_nobody_ended_is_found():
     leader.check_invariants()
 
 
-def test_the_first_wish_of_a_call_counts():
+def test_the_first_view_change_request_of_a_call_wins():
     leader = started()
     leader.shared.want_view("first", leader=2)
     leader.shared.want_view("second", configuration=Configuration(1, 7))
@@ -37,7 +37,7 @@ def test_the_first_wish_of_a_call_counts():
     assert (leader.view, leader.view_change.barrier.wanted, leader.shared.wish) == (2, None, None)
 
 
-def test_a_wish_is_dropped_if_its_view_has_been_left_in_the_same_call():
+def test_a_view_change_request_is_dropped_if_its_view_was_left():
     """The next view may not need it."""
     leader = started()
     leader.shared.want_view("too late")

@@ -135,7 +135,7 @@ def test_a_prepare_counts_from_the_leader_of_its_view() -> None:
     assert repairing.take(1, prepare()) == "while repairing"
 
 
-def test_what_is_for_the_leader_is_ignored_by_others() -> None:
+def test_followers_ignore_messages_for_the_leader() -> None:
     message = PrepareOk(KNOWN, VIEW, 1, 0, False)
     assert Recorder(LEADER_LOG_RULES).take(2, message) == ["hear 2", "handle"]
     assert Recorder(LEADER_LOG_RULES, index=0).take(2, message) == "not the leader"
@@ -196,7 +196,7 @@ def test_incarnations() -> None:
         assert gate.take(2, ok(wrong)) == "of a group of another size"
 
 
-def test_a_message_of_another_life_of_the_cluster_teaches_nothing() -> None:
+def test_a_message_of_another_cluster_teaches_nothing() -> None:
     gate = Recorder(LEADER_LOG_RULES)
     other_cluster = new_incarnation(2, cluster_id_of((5, 6, 8)), 0)
     for known in ((5, 6, 8), (5, 6, 6), (5, 6, other_cluster)):
@@ -206,7 +206,7 @@ def test_a_message_of_another_life_of_the_cluster_teaches_nothing() -> None:
     assert gate.take(2, PrepareOk(KNOWN, VIEW, 1, 0, False)) == "of another life of the cluster", "as long as its own is not known"
 
 
-def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() -> None:
+def test_bootstrap_incarnations_of_two_clusters_differ_for_any_cluster_ids() -> None:
     """An incarnation has some bits of the cluster ID.
 
     They are 0 in a bootstrap, as the cluster ID is not known yet; and so may they be later.
@@ -220,7 +220,7 @@ def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() ->
     assert group.is_of_this_cluster((5, 6, new_incarnation(2, cluster_id_of(known), 9)))
 
 
-def test_what_is_for_an_operator_to_ask_is_not_for_a_replica() -> None:
+def test_admin_requests_from_replicas_are_ignored() -> None:
     gate = Recorder(PEER_RULES)
     assert gate.take(FIRST_CLIENT, GetNonce(1)) == gate.take(CLIENT, GetNonce(1)) == ["handle"]
     for source in (0, 2, SEQUENCER):

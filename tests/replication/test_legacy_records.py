@@ -43,7 +43,7 @@ def test_requests_follow_their_sessions_to_the_new_names():
     assert of(StartViewChange, records)[0].view == 5
 
 
-def test_replicas_with_equal_starts_are_of_one_life():
+def test_replicas_with_equal_log_starts_get_the_same_cluster_id():
     known = [of(Known, converted([FirstKnown((index, 2, 3)), ENTERED], CLUSTER, index))[0] for index in range(3)]
     assert len(set(known)) == 1
     assert known[0] != of(Known, converted([FirstKnown((1, 2, 3)), ENTERED], CLUSTER._replace(digest=b"another!"), 0))[0]
@@ -58,7 +58,7 @@ def test_replicas_with_equal_starts_are_of_one_life():
         ([], False),
     ],
 )
-def test_a_replica_that_was_not_in_service_goes_on_with_its_first_start_or_has_lost_its_state(records, goes_on):
+def test_a_replica_that_was_not_in_service_goes_on_with_its_bootstrap_or_has_lost_its_state(records, goes_on):
     found = converted(records, CLUSTER, 1)
     assert [type(record) for record in found] == ([Known, Bootstrap] if goes_on else [])
     assert all([start_number(one) for one in known.first] == [0, FIRST, 0] for known in of(Known, found))
@@ -70,7 +70,7 @@ def test_a_single_server_was_in_service_at_once():
     assert of(StartView, records)[0].view == 0
 
 
-def test_a_first_start_goes_on_with_the_random_bits_that_it_had():
+def test_a_bootstrap_goes_on_with_the_random_bits_that_it_had():
     incarnation = 1 << RANDOM_BITS | 5
     [known] = of(Known, converted([FirstKnown((0, incarnation, 0)), Bootstrap(incarnation)], CLUSTER, 1))
     assert known.first == (0, new_incarnation(FIRST, b"", 5), 0)

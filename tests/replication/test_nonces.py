@@ -3,7 +3,7 @@ from stretto.replication.nonces import ServerNonces
 from stretto.testing.port import RecordingPort
 
 
-def test_a_ticket_counts_once_and_only_for_its_holder():
+def test_a_nonce_counts_once_and_only_for_its_holder():
     given = ServerNonces(RecordingPort(0))
     server_nonce, other = given.give("a"), given.give("b")
     assert given.give("a") == server_nonce != other
@@ -12,14 +12,14 @@ def test_a_ticket_counts_once_and_only_for_its_holder():
     assert given.give("a") != server_nonce
 
 
-def test_a_revoked_ticket_does_not_count():
+def test_a_revoked_nonce_does_not_count():
     given = ServerNonces(RecordingPort(0))
     server_nonce = given.give("a")
     given.revoke("a")
     assert given.take("a", server_nonce) is None
 
 
-def test_the_oldest_ticket_goes_first(monkeypatch):
+def test_the_oldest_nonce_goes_first(monkeypatch):
     monkeypatch.setattr(nonces, "_MAX_HOLDERS", 2)
     given = ServerNonces(RecordingPort(0))
     made = {holder: given.give(holder) for holder in "abc"}

@@ -117,7 +117,7 @@ def held_by(replica):
 
 @pytest.mark.parametrize("protocol", ["speculative", "adaptive"])
 @pytest.mark.parametrize("seed", all_if_thorough(range(SEED, SEED + 2), SEED))
-def test_both_ways_change_a_replica_alike(protocol, seed, monkeypatch):
+def test_compiled_and_general_paths_change_a_replica_alike(protocol, seed, monkeypatch):
     expected, general = history(protocol, seed, NeverOpen, monkeypatch)
     seen, left = history(protocol, seed, NormalCase, monkeypatch)
     for step, (mine, theirs) in enumerate(zip(seen, expected, strict=True)):
@@ -211,7 +211,7 @@ def test_wrong_use_raises(opened):
 
 
 @pytest.mark.parametrize("operation", [b"plain", b"interrupted", b"publishes"])
-def test_it_stays_open_unless_an_operation_lets_the_replica_do_more(opened, operation):
+def test_normal_case_stays_open_unless_an_operation_needs_more_work(opened, operation):
     world, client = opened
     world.call(client, operation)
     [flight] = world.waiting(Request, to=1)
@@ -240,7 +240,7 @@ def test_a_large_result_is_shortened_also_if_nobody_keeps_it(opened):
     assert len(state.results_at(state.log.last)[0]) < LARGE
 
 
-def test_a_skip_closes_it(opened):
+def test_a_skip_closes_the_normal_case(opened):
     world, _ = opened
     world.replicas[1].skip(1, 1)
     assert world.replicas[1].normal_case.preconditions is None
@@ -256,13 +256,13 @@ def test_the_entry_with_which_the_log_has_the_bytes_for_a_checkpoint_takes_one(o
     assert state.checkpoints.uncommitted[-1].position == state.log.last
 
 
-def test_it_does_not_open_between_two_views(opened):
+def test_normal_case_stays_closed_during_a_view_change(opened):
     world, _ = opened
     world.replicas[1].view_change.start_next("scenario")
     assert world.replicas[1].preconditions() is None
 
 
-def test_it_does_not_open_on_the_slow_path(opened):
+def test_normal_case_stays_closed_on_the_slow_path(opened):
     world, _ = opened
     world.replicas[0].slow_path.need()
     assert world.replicas[0].preconditions() is None

@@ -25,7 +25,7 @@ def holding(limit: int, *requests: Request) -> tuple[PendingRequests, list[Reque
 A, B, C = request(1), request(2), request(3)
 
 
-def test_there_is_room_for_so_many_and_no_more() -> None:
+def test_pending_queue_rejects_requests_when_full() -> None:
     pending, accepted = holding(2, A, B)
     assert not pending.add(C)
     assert list(pending) == [A, B]
@@ -34,7 +34,7 @@ def test_there_is_room_for_so_many_and_no_more() -> None:
     assert pending.add(C)
 
 
-def test_there_is_room_for_so_many_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_queue_limits_its_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.pending.MAX_BYTES", 10)
     pending, _ = holding(9, Request(CLIENT, 1, 1, 0, 0, (b"12345", b"67890")))
     assert not pending.add(B)
@@ -42,7 +42,7 @@ def test_there_is_room_for_so_many_bytes(monkeypatch: pytest.MonkeyPatch) -> Non
     assert pending.add(B)
 
 
-def test_what_was_rolled_back_comes_first_and_may_exceed_the_limit() -> None:
+def test_rolled_back_requests_come_first_and_may_exceed_the_limit() -> None:
     pending, _ = holding(2, A, B)
     pending.put_before([C, request(4)], [B])
     assert list(pending) == [C, request(4), A]

@@ -22,7 +22,7 @@ def test_the_timeout_follows_the_round_trip_up_and_down() -> None:
     assert patience.timeout == 512
 
 
-def test_without_answers_in_time_it_doubles_and_forgets_what_it_knew() -> None:
+def test_a_timeout_doubles_the_rto_and_discards_the_estimate() -> None:
     patience = Rto(4, 512)
     for _ in range(100):
         patience.learn(2)
@@ -35,7 +35,7 @@ def test_without_answers_in_time_it_doubles_and_forgets_what_it_knew() -> None:
     assert patience.timeout == 300, "three times the first round trip"
 
 
-def test_who_asks_again_waits_longer_each_time_and_nobody_else_as_long() -> None:
+def test_retransmissions_back_off_with_jitter() -> None:
     patience, random = Rto(4, 512), Random(1)
     for attempts in range(1, 12):
         longest = min(4 << attempts - 1, 512)
@@ -44,6 +44,6 @@ def test_who_asks_again_waits_longer_each_time_and_nobody_else_as_long() -> None
         assert max(waits) == longest
 
 
-def test_what_is_said_again_waits_twice_as_long_until_there_is_progress() -> None:
+def test_backoff_doubles_until_there_is_progress() -> None:
     backoff = Backoff(5, doublings=2)
     assert [backoff.after(about) for about in (1, 1, 1, 1, 2, 2, 1)] == [5, 10, 20, 20, 5, 10, 5]

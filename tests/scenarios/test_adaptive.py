@@ -64,7 +64,7 @@ def test_two_delays(n: int) -> None:
     assert not any(replica.slow_path.activations for replica in replicas)
 
 
-def test_a_superquorum_without_the_leader_is_none() -> None:
+def test_a_superquorum_must_include_the_leader() -> None:
     stage, _ = stage_of(5)
     (client,) = open_sessions(stage, 1)
     handle = stage.call(client, b"x")
@@ -167,7 +167,7 @@ def test_clients_multicast_again_before_the_slow_path_ends() -> None:
     assert slow_path.activations == activations
 
 
-def test_matched_answers_of_followers_complete_a_call_without_the_leaders_answer() -> None:
+def test_matched_answers_of_followers_complete_a_call_without_the_leaders_reply() -> None:
     stage, _ = stage_of(3)
     handles = cross(stage)
     stage.deliver(Conflict)
@@ -179,7 +179,7 @@ def test_matched_answers_of_followers_complete_a_call_without_the_leaders_answer
     assert all(stage.results[handle] == b"" for handle in handles)
 
 
-def test_on_the_slow_path_the_leader_sends_its_prepare_before_its_answers() -> None:
+def test_on_the_slow_path_the_leader_sends_its_prepare_before_its_replies() -> None:
     """Otherwise followers begin to answer when the leader is done, and it has nothing to do until they have."""
     stage, replicas = stage_of(3)
     clients = open_sessions(stage, 2)
@@ -292,7 +292,7 @@ def test_the_slow_path_lasts_from_when_it_was_needed_last() -> None:
 
 
 @pytest.mark.usefixtures("never_quiesces")
-def test_what_a_follower_lacks_needs_the_slow_path_and_another_order_does_not() -> None:
+def test_missing_entries_need_the_slow_path_and_reordering_does_not() -> None:
     """Also if no client notices. The slow path then lasts longer, or begins."""
     stage, (leader, *_) = stage_of(3)
     open_sessions(stage, 1)
@@ -350,7 +350,7 @@ def test_a_request_that_the_leader_did_not_get_goes_to_all_though_others_go_to_i
     assert went_to == [0, 0, 1, 2]
 
 
-def test_who_enters_a_view_answers_the_clients_of_its_log() -> None:
+def test_a_replica_that_enters_a_view_answers_the_clients_of_its_log() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     handle = stage.call(client, b"x")
@@ -378,7 +378,7 @@ def test_a_prepare_that_comes_again_when_all_is_committed_is_not_answered() -> N
     assert not stage.waiting(AdaptiveReply)
 
 
-def test_what_was_rolled_back_on_the_fast_path_is_appended_again_at_once() -> None:
+def test_requests_rolled_back_on_the_fast_path_are_appended_again_at_once() -> None:
     """The follower takes over the leader's order, and its other request completes with its second reply."""
     stage, (leader, follower, _) = stage_of(3)
     one, two = open_sessions(stage, 2)
@@ -397,7 +397,7 @@ def test_what_was_rolled_back_on_the_fast_path_is_appended_again_at_once() -> No
     assert not leader.slow_path.activations
 
 
-def test_a_sign_of_life_that_was_overtaken_changes_nothing() -> None:
+def test_a_heartbeat_that_was_overtaken_changes_nothing() -> None:
     stage, (_, follower, _) = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stage.fire(0, "heartbeat")
@@ -411,14 +411,14 @@ def test_a_sign_of_life_that_was_overtaken_changes_nothing() -> None:
     assert follower.state.committed == before
 
 
-def test_nobody_speaks_of_forgotten_entries_when_all_have_them() -> None:
+def test_no_amnesia_is_reported_when_all_have_the_entries() -> None:
     stage, _ = stage_of(3)
     open_sessions(stage, 1)
     stage.run(1_000 * MS)
     assert {event for _, event, _ in stage.reports} == {"bootstrapping", "view entered"}
 
 
-def test_what_was_committed_with_too_few_answers_is_answered_when_the_slow_path_begins() -> None:
+def test_commits_with_too_few_replies_are_answered_when_the_slow_path_begins() -> None:
     """Two of three had the request, and one reply was lost."""
     stage, (leader, *_) = stage_of(3)
     one, two = open_sessions(stage, 2)
@@ -480,7 +480,7 @@ def test_a_matched_position_survives_a_restart(is_compacted: bool) -> None:
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_what_a_follower_has_appended_itself_is_not_matched_by_a_restart(is_compacted: bool) -> None:
+def test_a_restart_does_not_mark_speculative_entries_as_matched(is_compacted: bool) -> None:
     """Or it could vote for it in the place of what has completed."""
     stage, (_, follower, _) = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
@@ -525,7 +525,7 @@ def test_a_follower_says_once_that_it_had_another_order() -> None:
         stage.deliver(Heartbeat)
 
 
-def test_what_a_follower_has_of_the_leaders_log_already_stays() -> None:
+def test_a_follower_keeps_entries_that_match_the_leader() -> None:
     """So does what follows it. Only the clients of the entries that were sent are answered."""
     stage, (leader, follower, _) = stage_of(3)
     clients = open_sessions(stage, 3)

@@ -85,7 +85,7 @@ def test_machines_that_are_replaced_one_by_one_lose_nothing(start):
 
 
 @pytest.mark.parametrize("start", [Start(), FLAG])
-def test_two_and_then_the_third_begin_nothing(start):
+def test_replacing_two_replicas_and_then_the_third_bootstraps_nothing(start):
     stage = with_an_order(Stage(ADAPTIVE, 3, NullMachine))
     made_new(stage, 0, 1, start=start)
     stage.run(1_100 * MS)
@@ -102,7 +102,7 @@ def test_two_and_then_the_third_begin_nothing(start):
     assert statuses(stage) == [SERVING] * 3
 
 
-def test_no_order_is_given_until_all_members_have_answered():
+def test_no_begin_command_is_given_until_all_members_have_answered():
     """The third has the state, and is cut off."""
     stage = with_an_order(Stage(ADAPTIVE, 3, NullMachine))
     made_new(stage, 0, 1)
@@ -116,7 +116,7 @@ def test_no_order_is_given_until_all_members_have_answered():
     assert statuses(stage) == [WAITING] * 3, "an operator who was refused does not try again"
 
 
-def test_a_replica_with_state_ignores_its_own_ticket():
+def test_a_replica_with_state_ignores_its_own_nonce():
     stage = with_an_order(Stage(ADAPTIVE, 3, NullMachine))
     made_new(stage, 2)
     operator(stage)
@@ -129,7 +129,7 @@ def test_a_replica_with_state_ignores_its_own_ticket():
     assert have_the_order(stage)
 
 
-def test_a_late_order_begins_no_process_that_was_started_since():
+def test_a_late_begin_command_begins_no_process_that_was_started_since():
     stage = blank()
     first = operator(stage)
     stage.deliver(Begin)
@@ -145,7 +145,7 @@ def test_a_late_order_begins_no_process_that_was_started_since():
     assert statuses(stage) == [WAITING] * 3
 
 
-def test_a_member_is_watched_for_a_while_and_anew_after_a_restart():
+def test_the_observation_period_of_a_member_restarts_with_the_member():
     stage = blank()
     node = operator(stage, listen_ns=300 * MS)
     stage.run(250 * MS)
@@ -156,7 +156,7 @@ def test_a_member_is_watched_for_a_while_and_anew_after_a_restart():
     assert statuses(stage) == [SERVING] * 3
 
 
-def test_an_identity_needs_lost():
+def test_an_existing_identity_requires_the_lost_flag():
     stage = Stage(ADAPTIVE, 3, NullMachine)
     first, life = stage.replicas[0].group.first, stage.replicas[0].group.life
     made_new(stage, 0, start=Start(first=first))
@@ -173,7 +173,7 @@ def test_an_identity_needs_lost():
 
 
 @pytest.mark.parametrize("flagged", [2, 3])
-def test_start_lines_begin_a_cluster_only_if_all_have_the_flag(flagged):
+def test_command_lines_begin_a_cluster_only_if_all_have_the_flag(flagged):
     stage = blank()
     made_new(stage, *range(flagged), start=FLAG)
     stage.run(500 * MS)
@@ -182,7 +182,7 @@ def test_start_lines_begin_a_cluster_only_if_all_have_the_flag(flagged):
 
 
 @pytest.mark.parametrize("by_operator", [False, True])
-def test_replicas_remember_across_restarts_that_start_lines_began_them_empty(by_operator):
+def test_replicas_remember_across_restarts_that_command_lines_began_them_empty(by_operator):
     """Clients leave such a cluster for the real one, and stay with one that an operator has begun."""
     stage = blank(durable=True)
     made_new(stage, *range(2 if by_operator else 3), start=FLAG)
@@ -202,7 +202,7 @@ def test_replicas_remember_across_restarts_that_start_lines_began_them_empty(by_
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_a_first_start_that_cannot_complete_is_begun_anew(durable):
+def test_a_bootstrap_that_cannot_complete_is_restarted(durable):
     """Only r0 has heard of all, and the other two have been replaced since."""
     stage = blank(durable=durable)
     node = operator(stage)
@@ -241,7 +241,7 @@ def unreadable():
 
 
 @pytest.mark.parametrize("backup", [lambda: next(unreadable()), lambda: Backup(b"name", b"life", unreadable())], ids=["head", "records"])
-def test_a_start_line_begins_nothing_without_its_backup(backup):
+def test_a_command_line_begins_nothing_without_its_backup(backup):
     stage = blank(1)
     made_new(stage, 0, start=Start(bootstrap=True, unattended=True, backup=backup))
     assert stage.ports[0].stopped == "cannot bootstrap the cluster without its backup: orders.backup: cannot be read"
@@ -256,7 +256,7 @@ def test_a_cluster_that_begins_with_a_backup_is_not_called_empty():
 
 
 @pytest.mark.parametrize("remains", ["epoch", "view", "entry"])
-def test_a_replica_with_remains_of_a_state_takes_part_in_no_first_start(remains):
+def test_a_replica_with_remains_of_a_state_takes_part_in_no_bootstrap(remains):
     stage = blank()
     made_new(stage, 0, start=Start(membership=members(3) if remains == "epoch" else None))
     replica = stage.replicas[0]
@@ -268,7 +268,7 @@ def test_a_replica_with_remains_of_a_state_takes_part_in_no_first_start(remains)
     assert [flight.message.server_nonce for flight in stage.waiting(BeginReply)] == [0]
 
 
-def test_a_replica_with_remains_of_a_state_does_not_join_a_first_start_of_the_others():
+def test_a_replica_with_remains_of_a_state_does_not_join_a_bootstrap_of_the_others():
     stage = blank()
     stage.replicas[0].group.view = 3
     made_new(stage, 1, 2, start=Start(bootstrap=True))
@@ -295,13 +295,13 @@ def test_a_replica_that_was_refused_begins_again_only_if_no_member_has_had_state
     assert statuses(stage) == ["bootstrapping" if by_one_that_begins else WAITING, WAITING, WAITING]
 
 
-def test_a_replica_that_was_refused_does_not_go_on_with_that_first_start_after_a_restart():
+def test_a_replica_that_was_refused_does_not_go_on_with_that_bootstrap_after_a_restart():
     stage = refused_as_known(by_one_that_begins=False, durable=True)
     stage.crash(0)
     assert stage.restart(0).group.first == (0, 0, 0)
 
 
-def test_an_order_is_obeyed_once():
+def test_a_begin_command_is_obeyed_once():
     stage = blank()
     operator(stage)
     stage.deliver(Begin)
@@ -313,7 +313,7 @@ def test_an_order_is_obeyed_once():
     assert not stage.waiting(Bootstrap)
 
 
-def test_a_member_with_state_gives_one_answer_and_no_ticket():
+def test_a_member_with_state_gives_one_reply_and_no_nonce():
     stage = Stage(ADAPTIVE, 3, NullMachine)
     stage.replicas[0].on_message(CLIENT_BASE, Begin(1))
     assert [flight.message for flight in stage.waiting(BeginReply)] == [BeginReply(1, 0, SERVING)]
@@ -357,7 +357,7 @@ def test_a_silent_member_may_have_the_state():
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(6, 60))])
-def test_no_life_begins_without_an_operator_whatever_is_replaced(seed):
+def test_no_replacement_bootstraps_a_cluster_without_an_operator(seed):
     """Machines are replaced in any number, the network is cut, and messages come late and again."""
     random = Random(seed)
     stage = blank(durable=seed % 2 == 1)
@@ -380,7 +380,7 @@ def test_no_life_begins_without_an_operator_whatever_is_replaced(seed):
         assert len(lives) <= sum(bool(node.server_nonces) for node in operators)
 
 
-def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_start_line():
+def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_command_line():
     stage = blank()
     made_new(stage, 0, start=FLAG)
     operator(stage)
@@ -390,7 +390,7 @@ def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_start
 
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("heard_by", [(0,), (1,), (0, 1)])
-def test_an_order_that_comes_after_a_replica_has_joined_the_first_start_changes_nothing(durable, heard_by):
+def test_a_begin_command_that_comes_after_a_replica_has_joined_the_bootstrap_changes_nothing(durable, heard_by):
     """It would take a second first incarnation, and peers that know different ones would stop."""
     stage = blank(durable=durable)
     node = operator(stage)

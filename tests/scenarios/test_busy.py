@@ -40,7 +40,7 @@ def test_a_leader_whose_host_says_that_it_is_busy_is_not_suspected() -> None:
     assert not [flight for flight in stage.in_flight if isinstance(flight.message, Suspect)]
 
 
-def test_one_that_is_busy_for_longer_than_an_operation_may_take_is_suspected() -> None:
+def test_a_replica_busy_beyond_the_operation_limit_is_suspected() -> None:
     stage, replicas = stage_of()
     for _ in range(20):
         say_busy(replicas, 0, 10_001)
@@ -62,7 +62,7 @@ def test_a_busy_majority_does_not_make_the_leader_suspect_itself() -> None:
     assert 0 not in replicas[0].detector.suspects
 
 
-def test_time_in_which_a_replica_did_not_run_is_no_silence_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_local_pause_does_not_count_as_peer_silence(monkeypatch: pytest.MonkeyPatch) -> None:
     """r1 stood still for a second; what the leader has sent meanwhile is not read yet when its timer fires."""
     late = {1: 0}
     monkeypatch.setattr(StagePort, "late_ns", property(lambda port: late.get(port.address, 0)))
@@ -94,7 +94,7 @@ def test_a_pause_excuses_no_silence_after_it(monkeypatch):
     assert 1 in r1.detector.suspects
 
 
-def test_a_leader_that_stood_still_does_not_suspect_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_that_was_paused_does_not_suspect_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has not read yet what the others have sent."""
     late = {0: 1_000 * MS}
     monkeypatch.setattr(StagePort, "late_ns", property(lambda port: late.get(port.address, 0)))
@@ -168,7 +168,7 @@ def test_views_that_commit_nothing_get_more_and_more_time() -> None:
     assert r1.view_change.attempts == 0
 
 
-def test_a_leader_of_speculative_paxos_waits_for_who_is_busy() -> None:
+def test_a_speculative_leader_waits_for_a_busy_follower() -> None:
     """r2 takes longer than the others for an operation: without it there is no superquorum, and a new view would bring none either."""
     stage, replicas = stage_of(SPECULATIVE)
     stage.call(stage.client(), b"long")

@@ -131,7 +131,7 @@ def test_a_follower_that_missed_much_in_its_view_repairs_by_checkpoint() -> None
     assert r0.view == r4.view == 0
 
 
-def test_what_a_checkpoint_replaces_is_appended_again() -> None:
+def test_requests_displaced_by_a_checkpoint_are_appended_again() -> None:
     """Only this follower has heard a request. It misses all others for long."""
     stage, (*_, r4), client = stage_of(5)
     (other,) = open_sessions(stage, 1)
@@ -202,7 +202,7 @@ def test_a_download_begins_again_if_nobody_has_the_rest() -> None:
     assert r2.transfer.checkpoints_installed == 1
 
 
-def test_a_giver_is_ahead_of_the_questions_by_what_has_arrived() -> None:
+def test_the_send_window_grows_with_the_acknowledged_bytes() -> None:
     """It leaves its operations time between two chunks, and sends again only what is asked for again."""
     stage, (r0, *_), client = stage_of(3)
     put(stage, client, 2 * INTERVAL)
@@ -247,7 +247,7 @@ def test_a_giver_is_ahead_of_the_questions_by_what_has_arrived() -> None:
 
 
 @pytest.mark.parametrize(("took_ms", "rests_ms"), [(1, 3), (100, 15)])
-def test_a_giver_has_more_time_for_its_operations_than_for_chunks(took_ms: int, rests_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sender_has_more_time_for_its_operations_than_for_chunks(took_ms: int, rests_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Three times as long as the last chunk has taken. If that was very long, other processes had the processor."""
     stage, (r0, *_), client = stage_of(3)
     put(stage, client, 2 * INTERVAL)
@@ -280,7 +280,7 @@ def test_a_replica_commits_what_it_has_missed_as_it_executes_it(monkeypatch: pyt
     assert max(uncommitted) <= 20
 
 
-def test_a_follower_does_so_with_what_its_leader_sends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_commits_missed_entries_from_the_leader_as_it_executes_them(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(MULTIPAXOS, 3, machine)
     (client,) = open_sessions(stage, 1)
     for number in range(60):
@@ -480,7 +480,7 @@ def test_a_checkpoint_is_sent_when_it_has_heard_of_all_that_has_changed_since(mo
     assert r2.transfer.current is not None
 
 
-def test_entries_are_kept_for_who_fetches_a_checkpoint_as_long_as_it_needs_them() -> None:
+def test_entries_are_kept_while_a_checkpoint_receiver_needs_them() -> None:
     stage, (r0, *_), client = stage_of(3)
     put(stage, client, 2 * INTERVAL)
     checkpoint, committed = r0.state.checkpoint, r0.state.committed
@@ -591,7 +591,7 @@ def put_at_once(stage: Stage, client: Client, count: int, keep: Any = lambda fli
         assert isinstance(stage.results[handle], bytes)
 
 
-def test_each_checkpoint_is_read_once_also_by_who_was_started_again_meanwhile() -> None:
+def test_each_checkpoint_is_read_once_even_across_a_restart() -> None:
     stage, replicas = reading()
     stage.crash(2)
     stage.restart(2)
@@ -609,7 +609,7 @@ def test_each_checkpoint_is_read_once_also_by_who_was_started_again_meanwhile() 
 
 
 @pytest.mark.parametrize("is_whole", [False, True])
-def test_a_replica_does_not_read_on_when_another_state_takes_the_place_of_its_own(is_whole: bool) -> None:
+def test_reading_a_checkpoint_stops_when_the_state_is_replaced(is_whole: bool) -> None:
     """The chunks that have arrived stay on its disk. `is_whole`: all of them arrive before it would read the next one of its own."""
     stage, (r0, r1, r2) = reading()
     put_at_once(stage, stage.client(), 4 * INTERVAL, lambda flight: flight.destination != 2)

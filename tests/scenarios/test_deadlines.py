@@ -107,7 +107,7 @@ def test_a_follower_asks_for_the_leaders_order_after_a_late_request() -> None:
 
 
 @pytest.mark.parametrize("shown_by", [Conflict, Heartbeat], ids=lambda kind: kind.__name__)
-def test_another_order_is_mended_though_no_request_was_late(shown_by: type) -> None:
+def test_another_order_is_repaired_though_no_request_was_late(shown_by: type) -> None:
     stage, clients = stage_of(ADAPTIVE)
     first = stage.replicas[0].state.log.last + 1
     handles = [stage.call(client, operation) for client, operation in zip(clients, (b"a", b"b"), strict=True)]
@@ -127,7 +127,7 @@ def test_another_order_is_mended_though_no_request_was_late(shown_by: type) -> N
     assert not cast(AdaptiveReplica, stage.replicas[0]).slow_path.activations
 
 
-def test_delays_are_learned_anew_after_the_slow_path() -> None:
+def test_delays_are_learned_again_after_the_slow_path() -> None:
     stage, clients = stage_of(ADAPTIVE)
     assert all(delays_known_to(clients[0]))
     cast(AdaptiveReplica, stage.replicas[0]).slow_path.need()
@@ -172,7 +172,7 @@ def test_a_follower_asks_only_for_what_may_differ_from_the_leaders_log() -> None
     assert asked_for(matched + 1) == []
 
 
-def test_nothing_is_mended_on_the_slow_path() -> None:
+def test_nothing_is_repaired_on_the_slow_path() -> None:
     """The leader sends its whole log then."""
     stage, _ = stage_of(ADAPTIVE)
     leader = cast(AdaptiveReplica, stage.replicas[0])
@@ -183,7 +183,7 @@ def test_nothing_is_mended_on_the_slow_path() -> None:
     assert not stage.in_flight
 
 
-def test_what_a_follower_lacks_does_not_prolong_the_slow_path_when_requests_have_deadlines() -> None:
+def test_missing_entries_do_not_prolong_the_slow_path_with_deadlines() -> None:
     """That says nothing about the order by deadlines. On the fast path it does."""
     stage, _ = stage_of(ADAPTIVE)
     leader = cast(AdaptiveReplica, stage.replicas[0])
@@ -284,7 +284,7 @@ def test_a_request_of_another_client_is_ignored() -> None:
     assert logs(stage, first)[0] == []
 
 
-def test_what_has_come_is_read_before_a_request_is_taken() -> None:
+def test_received_datagrams_are_read_before_a_request_is_released() -> None:
     stage, clients = stage_of(ADAPTIVE)
     first = stage.replicas[0].state.log.last + 1
     for client, operation in zip(clients, (b"early", b"later"), strict=True):
@@ -365,7 +365,7 @@ def test_a_leader_that_is_behind_a_followers_clock_sends_its_order_when_it_has_c
     assert {flight.destination for flight in stage.waiting(Prepare)} == {1}, "it has come so far"
 
 
-def test_delays_are_learned_anew_when_there_are_more_replicas() -> None:
+def test_delays_are_learned_again_when_there_are_more_replicas() -> None:
     bound = Bound(3, 32)
     bound.follow(5)
     before = bound.ns
@@ -430,7 +430,7 @@ def test_a_client_that_gives_no_deadlines_needs_no_delays() -> None:
     assert client.metrics()["ignored_messages"] == {"not for a client": 1}
 
 
-def test_no_more_requests_are_held_than_there_is_room_for() -> None:
+def test_held_requests_are_bounded() -> None:
     stage = Stage(ADAPTIVE, 3, NullMachine, limits=Limits(max_pending_requests=2), order="deadline")
     leader = cast(AdaptiveReplica, stage.replicas[0])
     for number in range(5):

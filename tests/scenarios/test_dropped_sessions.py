@@ -22,7 +22,7 @@ NAMES = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpax
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_who_has_missed_that_its_session_was_dropped_hears_it_again(name: str) -> None:
+def test_the_refusal_of_a_dropped_session_is_repeated(name: str) -> None:
     """No session's record knows the reply."""
     stage = Stage(protocol(name), 1 if name == "unreplicated" else 3, NullMachine, limits=Limits(max_sessions=1))
     one, two = stage.client(), stage.client()
@@ -92,7 +92,7 @@ def test_a_client_that_was_idle_while_others_came_goes_on_in_a_new_session_and_i
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_an_operation_whose_answer_was_lost_before_its_session_was_dropped_is_not_sent_again(name):
+def test_an_operation_whose_reply_was_lost_before_its_session_was_dropped_is_not_sent_again(name):
     crowd = Crowd(name)
     crowd.call(0)
     machine = crowd.world.machines[CLIENT_ADDRESSES]

@@ -208,7 +208,7 @@ def test_a_replica_that_crashes_while_it_recovers_begins_again() -> None:
     assert (r2.group.in_service, r2.state.log.last_hash) == (True, r0.state.log.last_hash)
 
 
-def test_an_interrupted_first_start_continues() -> None:
+def test_an_interrupted_bootstrap_continues() -> None:
     """Nothing was lost, so the replica keeps its first incarnation."""
     stage, *_ = stage_of(3)
     for index in range(3):
@@ -291,7 +291,7 @@ def test_compacted_records_include_the_view_that_was_left() -> None:
     assert (r2.view, r2.group.status, r2.group.last_normal_view) == (4, Status.VIEW_CHANGE, 0)
 
 
-def test_what_was_learnt_of_others_behind_the_log_is_replayed() -> None:
+def test_peer_incarnations_recorded_after_the_log_are_replayed() -> None:
     """r1 learns that r2 has lost its disk, when its log has entries already."""
     stage, *_ = stage_of(3)
     stage.crash(2)

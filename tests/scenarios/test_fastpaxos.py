@@ -140,7 +140,7 @@ def test_there_is_one_classic_round_at_a_time() -> None:
     assert sent() == [2]
 
 
-def test_what_is_overdue_is_sent_again_after_longer_and_longer_times() -> None:
+def test_overdue_entries_are_retransmitted_with_backoff() -> None:
     stage, replicas = stage_of(3)
     clients = open_sessions(stage, 1)
     port, patience = stage.ports[0], 5 * MS
@@ -221,7 +221,7 @@ def test_entries_committed_in_a_classic_round_survive_the_leader(n: int) -> None
     survive_without_the_leader(stage, first, [b"0", b"1"])
 
 
-def test_a_former_leaders_vote_has_its_whole_log_matched() -> None:
+def test_a_previous_leaders_vote_has_its_whole_log_matched() -> None:
     """An entry that it committed with a follower that has crashed is only in its own log, which it never had to match."""
     stage, replicas = stage_of(3)
     clients = open_sessions(stage, 2)
@@ -297,14 +297,14 @@ def test_a_request_that_the_leader_lost_is_forwarded_when_it_was_unordered_twice
     assert all(replica.state.committed == first + 2 for replica in replicas)
 
 
-def test_no_more_is_kept_of_a_follower_that_is_ahead_than_there_is_room_for() -> None:
+def test_early_accepts_of_a_follower_are_bounded() -> None:
     _, (leader, *_) = stage_of(3, limits=Limits(max_pending_requests=2))
     for position in range(5, 10):
         leader.on_message(1, Accepted(leader.group.incarnations, 0, position, bytes(16), 0))
     assert list(leader.fast_path.ahead[1]) == [5, 6]
 
 
-def test_what_a_follower_accepts_after_the_leader_is_not_kept() -> None:
+def test_accepts_behind_the_leaders_log_end_are_not_stored() -> None:
     """Neither is it looked up where the leader's log has been compacted."""
     stage, (leader, *_) = stage_of(3, limits=Limits(checkpoint_operations=8))
     (client,) = open_sessions(stage, 1)

@@ -31,21 +31,21 @@ def views_after_a_second(stage, full, monkeypatch, room=0, others_space=None):
     return {replica.view for replica in stage.replicas}
 
 
-def test_a_leader_without_room_is_replaced_once(stage, monkeypatch):
+def test_a_leader_without_free_space_is_replaced_once(stage, monkeypatch):
     assert views_after_a_second(stage, {0}, monkeypatch) == {1}
 
 
 @pytest.mark.parametrize("full", [{0, 1}, {0, 1, 2}, {1, 2}])
-def test_a_leader_stays_if_no_majority_has_room(stage, full, monkeypatch):
+def test_a_leader_stays_if_no_majority_has_free_space(stage, full, monkeypatch):
     assert views_after_a_second(stage, full, monkeypatch) == {0}
 
 
 @pytest.mark.parametrize(("full", "room", "view"), [({0}, 0, 1), ({0}, 200, 0), ({0, 1}, 0, 0)])
-def test_a_majority_with_little_room_replaces_only_a_leader_with_none(stage, full, room, view, monkeypatch):
+def test_a_majority_with_little_free_space_replaces_only_a_leader_with_none(stage, full, room, view, monkeypatch):
     assert views_after_a_second(stage, full, monkeypatch, room, others_space=1_000) == {view}
 
 
-def test_a_follower_without_room_does_not_hide_from_a_former_leader_that_it_is_deposed(stage, monkeypatch):
+def test_a_follower_without_free_space_does_not_hide_from_a_previous_leader_that_it_is_deposed(stage, monkeypatch):
     monkeypatch.setattr(StagePort, "room_bytes", property(lambda port: 0 if port.address == 2 else None))
     stage.run(500 * MS, lambda flight: 0 not in (flight.source, flight.destination))
     stage.run(200 * MS, lambda flight: {flight.source, flight.destination} != {0, 1} and flight.source != 0)
@@ -72,7 +72,7 @@ def test_compactions_at_any_moment_lose_nothing(protocol):
     assert all(metrics["log_start"] > 0 for metrics in result.metrics)
 
 
-def test_a_leader_without_room_does_not_count_on_a_silent_follower(stage, monkeypatch):
+def test_a_leader_without_free_space_does_not_count_on_a_silent_follower(stage, monkeypatch):
     stage.crash(2)
     stage.run(200 * MS)
     monkeypatch.setattr(StagePort, "room_bytes", property(lambda port: 0 if port.address == 0 else None))
@@ -80,7 +80,7 @@ def test_a_leader_without_room_does_not_count_on_a_silent_follower(stage, monkey
     assert stage.replicas[1].leader == 0
 
 
-def test_a_new_leader_without_room_gives_the_others_time_to_say_that_they_have_none(stage, monkeypatch):
+def test_a_new_leader_without_free_space_gives_the_others_time_to_say_that_they_have_none(stage, monkeypatch):
     monkeypatch.setattr(StagePort, "room_bytes", 0)
     stage.replicas[0].view_change.start_led_by(1, "scenario")
     sent = []

@@ -173,7 +173,7 @@ def test_another_replica_is_asked_if_one_is_silent_or_does_not_have_it() -> None
     assert cluster.end("take", handle) == b"\2" * 3_000
 
 
-def test_what_changed_nothing_is_executed_again_when_its_result_is_lost() -> None:
+def test_a_read_is_repeated_when_its_result_is_lost() -> None:
     cluster = Cluster()
     handle = cluster.begin("read", 2_000)
     cluster.stage.settle(lambda flight: not isinstance(flight.message, GetResult))
@@ -195,7 +195,7 @@ def test_a_call_in_order_is_not_executed_again_when_its_result_is_lost() -> None
     assert [str(end) for end in ended] == ["the operation has happened and changed nothing; its result is lost"]
 
 
-def test_what_changed_something_is_never_executed_again() -> None:
+def test_a_write_is_never_executed_again() -> None:
     cluster = Cluster()
     handle = cluster.begin("take", 2_000)
     cluster.stage.settle(lambda flight: not isinstance(flight.message, GetResult))

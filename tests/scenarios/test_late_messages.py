@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from acting import MS
 from msgspec.structs import replace
-from test_cluster_started_anew import CODEC, PROTOCOLS, add, recreate_cluster
+from test_recreated_cluster import CODEC, PROTOCOLS, add, recreate_cluster
 
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
@@ -93,7 +93,7 @@ def copy(stage):
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_a_recovering_replica_takes_nothing_of_a_former_life(name):
+def test_a_recovering_replica_takes_nothing_of_a_previous_cluster(name):
     stage = cluster(name, checkpoint_operations=4)
     count(stage, 40)
     stage.crash(2)
@@ -125,7 +125,7 @@ def second_cluster(request):
     return stage, late
 
 
-def test_an_observer_takes_no_state_of_a_former_life(second_cluster):
+def test_an_observer_takes_no_state_of_a_previous_cluster(second_cluster):
     stage, late = second_cluster
     observer = observe(stage)
     run_with(stage, late)
@@ -133,7 +133,7 @@ def test_an_observer_takes_no_state_of_a_former_life(second_cluster):
     assert stage.replicas[0].state.log.matches(observer.state.committed, observer.state.log.last_hash)
 
 
-def test_a_backup_takes_no_state_of_a_former_life(second_cluster):
+def test_a_backup_takes_no_state_of_a_previous_cluster(second_cluster):
     stage, late = second_cluster
     expected = copy(stage)
     stage.settle()
@@ -151,7 +151,7 @@ def test_a_backup_takes_no_state_of_a_former_life(second_cluster):
     ],
 )
 @pytest.mark.parametrize("meanwhile", ["it was answered", "it was answered and the leader restarted", "the cluster began anew"])
-def test_an_order_counts_once_and_in_its_life(question, reply, meanwhile):
+def test_an_admin_command_counts_once_and_only_in_its_cluster(question, reply, meanwhile):
     stage = Stage(catalog.protocol("multipaxos"), 1, lambda: newest(KeyValueStore), durable=True)
     stage.nodes[OUTSIDE] = OperatorRequest(stage._port(OUTSIDE), stage.config, question, reply, ignore_event)
     stage.deliver(source=OUTSIDE)
@@ -171,7 +171,7 @@ def test_an_order_counts_once_and_in_its_life(question, reply, meanwhile):
 
 
 @pytest.mark.parametrize("node", ["client", "observer", "subscriber"])
-def test_nobody_follows_the_members_of_a_former_life(node):
+def test_nobody_follows_the_members_of_a_previous_cluster(node):
     stage = cluster()
     if node == "client":
         add(stage, client := stage.client(), 1)
@@ -204,7 +204,7 @@ def test_a_client_does_not_go_back_to_members_that_it_has_left_behind(has_follow
 
 
 @pytest.mark.parametrize("reads", [False, True], ids=["a session", "a query"])
-def test_a_late_answer_does_not_bring_a_former_life_back(reads):
+def test_a_late_reply_does_not_bring_a_previous_cluster_back(reads):
     stage = cluster(operations_per_request=1)
     count(stage, 1)
     client = stage.client()
@@ -227,7 +227,7 @@ def test_a_late_answer_does_not_bring_a_former_life_back(reads):
 
 
 @pytest.mark.parametrize("is_refusal", [False, True])
-def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(is_refusal):
+def test_a_call_whose_reply_comes_after_a_new_cluster_is_known_ends_with_a_reset(is_refusal):
     stage = cluster()
     add(stage, client := stage.client(), 1)
     stage.run(50 * MS)
@@ -245,7 +245,7 @@ def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(i
     assert count(stage, 1) == 1
 
 
-def test_a_spare_session_does_not_hide_a_new_life():
+def test_a_spare_session_does_not_hide_a_new_cluster():
     stage = cluster()
     add(stage, client := stage.client(), 1)
     stage.run(50 * MS)

@@ -44,7 +44,7 @@ def test_the_replica_that_an_operator_names_leads(name: str) -> None:
     assert replicas[0].view == 4
 
 
-def test_who_may_not_choose_and_who_cannot_lead() -> None:
+def test_transfer_is_refused_for_non_admins_and_invalid_successors() -> None:
     stage = Stage(protocol("adaptive"), 3, NullMachine)
     open_sessions(stage, 1)
     assert ask(stage, 3).reason == "there is no replica 3"

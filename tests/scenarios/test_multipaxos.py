@@ -37,7 +37,7 @@ def settle_all_but(stage: Stage, *away: int) -> None:
 
 
 @pytest.mark.parametrize("n", [3, 5])
-def test_four_delays_and_an_answer_when_a_majority_has_it(n: int) -> None:
+def test_four_delays_and_a_reply_when_a_majority_has_it(n: int) -> None:
     stage, replicas = stage_of(n)
     (client,) = open_sessions(stage, 1)
     committed = replicas[0].state.committed
@@ -146,7 +146,7 @@ def test_a_follower_that_is_late_by_more_than_the_log_gets_a_checkpoint() -> Non
     assert replicas[2].state.snapshot() == replicas[0].state.snapshot()
 
 
-def test_what_came_too_early_follows_a_repair() -> None:
+def test_early_prepares_are_applied_after_a_repair() -> None:
     stage, replicas = stage_of(3, limits=Limits(checkpoint_operations=5))
     (client,) = open_sessions(stage, 1)
     for _ in range(20):
@@ -176,7 +176,7 @@ def test_a_late_heartbeat_takes_nothing_back() -> None:
     assert replicas[1].state.committed < replicas[1].leader_log.matched == replicas[0].state.log.last
 
 
-def test_what_a_follower_has_asked_for_is_not_sent_again_when_a_majority_has_it() -> None:
+def test_requested_entries_are_not_sent_again_once_a_majority_has_them() -> None:
     """The second entry waits for the first, and the follower gets both."""
     stage, (leader, *_) = stage_of(3, batched=True, limits=Limits(batch_size=1, pipeline=1))
     clients = open_sessions(stage, 2)
@@ -262,7 +262,7 @@ def test_a_restarted_leader_with_a_disk_continues_in_its_view() -> None:
     assert all(operations(cast(MultiPaxosReplica, replica), first) == [b"x"] for replica in stage.replicas)
 
 
-def test_what_waits_leaves_in_one_round_and_few_rounds_are_in_flight() -> None:
+def test_waiting_entries_leave_in_one_round_and_rounds_in_flight_are_bounded() -> None:
     stage, _ = stage_of(3, batched=True, limits=Limits(batch_size=3, pipeline=2))
     clients = open_sessions(stage, 10)
     handles: Iterator[int] = (stage.call(client, b"x") for client in clients)

@@ -117,7 +117,7 @@ def test_the_leader_waits_until_all_new_members_are_close():
     assert cluster.ask(0, 1, 2) == ReconfigureReply(1, "", None)
 
 
-def test_with_small_chunks_less_is_close(monkeypatch):
+def test_small_chunks_tighten_the_catch_up_threshold(monkeypatch):
     monkeypatch.undo()
     cluster = Growing(1, max_transfer_bytes=200)
     for place in places(1, 2):
@@ -154,7 +154,7 @@ def test_late_joins_do_not_make_a_start_that_is_over_a_member(is_started_again):
     assert cluster.values() == VALUES
 
 
-def test_a_ticket_that_was_long_on_its_way_shows_nothing():
+def test_an_expired_nonce_does_not_prove_liveness():
     leader, place = Growing(3).replica(places(0)[0]), places(3)[0]
     stage, join = leader.port._stage, Join(place, 1 << 41, leader.state.committed, server_nonce=b"")
     leader.on_message(OPERATOR, join)
@@ -205,7 +205,7 @@ def test_an_observer_with_a_disk_compacts_it():
 
 
 @pytest.mark.parametrize("keeps", ["observed", "former"])
-def test_a_member_takes_no_state_of_another_life_along(keeps):
+def test_a_member_takes_no_state_of_another_cluster_along(keeps):
     cluster = Growing(1)
     cluster.observe(places(1)[0])
     cluster.observe(places(2)[0])
@@ -218,7 +218,7 @@ def test_a_member_takes_no_state_of_another_life_along(keeps):
     assert (member.state.life, member.state.log.last) == (other.life, 0)
 
 
-def test_a_new_member_in_memory_that_has_the_whole_log_rests_on_no_copy(monkeypatch):
+def test_a_new_in_memory_member_with_the_whole_log_is_not_a_copy(monkeypatch):
     monkeypatch.setattr("test_new_members.VALUES", 1)
     cluster = Growing(1)
     for place in places(1, 2):

@@ -30,7 +30,7 @@ def test_a_follower_asks_for_just_the_positions_that_it_lacks():
     assert [(flight.message.first, flight.message.last) for flight in stage.waiting(GapRequest)] == [(position, position)]
 
 
-def test_a_late_copy_of_the_answer_takes_back_nothing_that_is_matched():
+def test_a_late_copy_of_the_reply_takes_back_nothing_that_is_matched():
     stage, position = with_gap()
     stage.deliver(GapRequest)
     [reply] = stage.waiting(GapCommit)
@@ -40,7 +40,7 @@ def test_a_late_copy_of_the_answer_takes_back_nothing_that_is_matched():
     assert stage.replicas[1].ordering.matched == position + 1
 
 
-def test_stamps_are_the_signs_of_life_of_a_sequencer():
+def test_stamps_are_the_heartbeats_of_a_sequencer():
     stage = Stage(protocol("nopaxos"), 3, NullMachine)
     (client,) = open_sessions(stage, 1)
     for _ in range(15):

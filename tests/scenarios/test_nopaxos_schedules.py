@@ -99,7 +99,7 @@ def test_a_follower_that_missed_a_stamp_gets_it_from_the_leader(n: int) -> None:
     assert replicas[1].state.rolled_back_operations == 0
 
 
-def test_what_came_with_the_leaders_entries_waits_no_more() -> None:
+def test_entries_from_the_leader_leave_the_reorder_buffer() -> None:
     """r1 has the second request, and not the first; the leader sends both."""
     stage, replicas = stage_of(3)
     one, two = open_sessions(stage, 2)
@@ -170,7 +170,7 @@ def test_a_request_that_no_replica_has_becomes_a_no_op_and_its_retransmission_ru
     assert logs(replicas, first) == [[b"", b"later", b"lost"]] * 3
 
 
-def test_only_what_was_stamped_and_nobody_has_becomes_a_no_op() -> None:
+def test_only_stamped_requests_that_no_replica_has_become_no_ops() -> None:
     """The last three stamps before a silence are lost on the way to the leader. A follower has the third."""
     stage, replicas = stage_of(3)
     one, two, three, four = open_sessions(stage, 4)
@@ -188,7 +188,7 @@ def test_only_what_was_stamped_and_nobody_has_becomes_a_no_op() -> None:
     assert stage.results[handle] == b""
 
 
-def test_later_stamps_do_not_put_off_the_question_for_a_missing_one() -> None:
+def test_later_stamps_do_not_put_off_the_request_for_a_missing_one() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stamp(stage, client, b"lost")
@@ -199,7 +199,7 @@ def test_later_stamps_do_not_put_off_the_question_for_a_missing_one() -> None:
     assert replicas[1].state.log.last == replicas[0].state.log.last
 
 
-def test_a_leader_learns_from_a_followers_question_what_it_has_missed() -> None:
+def test_a_leader_learns_from_a_followers_request_what_it_has_missed() -> None:
     """One stamp has reached only r2, and the next one only r1. The leader need not hear from the sequencer to notice."""
     stage, replicas = stage_of(3)
     one, two = open_sessions(stage, 2)
@@ -366,7 +366,7 @@ def test_the_next_view_has_another_sequencer_and_the_same_leader_when_one_dies()
     assert stage.results[again] == b""
 
 
-def test_a_sequencer_that_was_started_again_stamps_for_no_view_that_it_stamped_for() -> None:
+def test_a_sequencer_that_was_restarted_stamps_for_no_view_that_it_stamped_for() -> None:
     """It opens a session for an old OpenSession, in its new incarnation. No replica takes part in that, and the next view begins."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
@@ -392,7 +392,7 @@ def _sent(stage: Stage, source: int, destination: int, message: OpenSession) -> 
     return flight
 
 
-def test_one_replica_that_does_not_hear_the_sequencer_starts_no_view() -> None:
+def test_one_replica_that_does_not_hear_from_the_sequencer_starts_no_view() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
 
@@ -407,7 +407,7 @@ def test_one_replica_that_does_not_hear_the_sequencer_starts_no_view() -> None:
     assert {replica.state.committed for replica in replicas} == {replicas[0].state.log.last}
 
 
-def test_a_sequencer_that_always_has_something_to_stamp_needs_no_other_sign_of_life() -> None:
+def test_a_sequencer_that_always_has_something_to_stamp_needs_no_other_heartbeat() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     said: set[type] = set()
@@ -423,7 +423,7 @@ def test_a_sequencer_that_always_has_something_to_stamp_needs_no_other_sign_of_l
     assert {replica.view for replica in replicas} == {0}
 
 
-def test_replicas_that_do_not_hear_the_sequencer_one_after_the_other_start_no_view() -> None:
+def test_replicas_that_do_not_hear_from_the_sequencer_one_after_the_other_start_no_view() -> None:
     stage, replicas = stage_of(3)
 
     def reaches(flight: InFlight) -> bool:
@@ -497,7 +497,7 @@ def test_a_single_replica_finds_another_sequencer() -> None:
     assert stage.results[handle] == b""
 
 
-def test_a_leader_that_stood_still_while_it_found_no_sequencer_is_replaced() -> None:
+def test_a_leader_that_was_paused_while_it_found_no_sequencer_is_replaced() -> None:
     """There is none, and one follower is dead: the other needs the leader's own suspicion."""
     stage, (r0, r1, _) = stage_of(3)
     for address in (2, 3, 4):
@@ -552,7 +552,7 @@ def test_a_request_that_was_stamped_twice_runs_once() -> None:
     assert {replica.state.committed for replica in replicas} == {first + 1}
 
 
-def test_one_answer_of_any_replica_is_enough_if_the_request_is_committed() -> None:
+def test_one_reply_of_any_replica_is_enough_if_the_request_is_committed() -> None:
     """No earlier reply has reached the client, and its request is stamped again."""
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
@@ -608,7 +608,7 @@ def test_a_request_of_a_dropped_session_is_answered_so() -> None:
     assert isinstance(stage.results[handle], SessionExpired)
 
 
-def test_a_request_of_another_life_is_answered_so_and_not_as_one_of_a_dropped_session() -> None:
+def test_a_request_of_another_cluster_is_answered_so_and_not_as_one_of_a_dropped_session() -> None:
     stage, (r0, *_) = stage_of(3)
     request = Request(CLIENT_BASE, session=1, number=1, time_ns=0, entropy=0, operations=(b"x",))
     r0.on_message(3, Stamped(0, r0.session.incarnation, 1, request))
@@ -626,7 +626,7 @@ def test_a_session_is_opened_only_once() -> None:
     assert [len(replica.state.sessions.records) for replica in replicas] == [1] * 3
 
 
-def test_a_leader_that_was_started_again_from_its_disk_ends_its_view() -> None:
+def test_a_leader_that_was_restarted_from_its_disk_ends_its_view() -> None:
     """It does not know its view's session any more, and must not open another."""
     stage, replicas = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
@@ -646,7 +646,7 @@ def test_a_leader_that_was_started_again_from_its_disk_ends_its_view() -> None:
     assert logs(cast(list[NoPaxosReplica], stage.replicas), replicas[1].state.log.last - 1) == [[b"x", b"y"]] * 3
 
 
-def test_a_follower_that_was_started_again_from_its_disk_continues_in_its_view() -> None:
+def test_a_follower_that_was_restarted_from_its_disk_continues_in_its_view() -> None:
     stage, replicas = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
@@ -753,7 +753,7 @@ def test_a_follower_asks_for_what_is_missing_behind_its_repaired_log() -> None:
     assert r2.state.log.last_hash == r0.state.log.last_hash
 
 
-def test_a_replica_that_was_started_again_does_not_speak_for_the_session_that_it_has_forgotten() -> None:
+def test_a_replica_that_was_restarted_does_not_speak_for_the_session_that_it_has_forgotten() -> None:
     """The leader takes no other session, and replaces nothing by no-ops; a follower passes on no stamps."""
     stage, replicas = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
@@ -774,7 +774,7 @@ def test_a_replica_that_was_started_again_does_not_speak_for_the_session_that_it
     assert not stage.waiting(Stamped)
 
 
-def test_what_comes_late_from_the_leader_changes_nothing() -> None:
+def test_late_messages_from_the_leader_change_nothing() -> None:
     stage, (r0, r1, _) = stage_of(3)
     one, two = open_sessions(stage, 2)
     for client in (one, two):
@@ -804,7 +804,7 @@ def test_an_acknowledgement_of_entries_that_the_leader_lacks_is_ignored() -> Non
     assert r0.state.committed <= last
 
 
-def test_no_more_stamps_are_kept_than_there_is_room_for() -> None:
+def test_buffered_stamps_are_bounded() -> None:
     _, (r0, r1, _) = stage_of(3, limits=Limits(max_pending_requests=2))
     for number in range(100, 104):
         r1.on_message(3, Stamped(0, r0.session.incarnation, number, NO_OP))

@@ -9,8 +9,8 @@ from typing import cast
 import msgspec
 import pytest
 from epochs import MS
-from test_cluster_started_anew import recreate_cluster
 from test_reconfiguration_under_faults import CODEC, PLANS, WALKS, Sum, Walk
+from test_recreated_cluster import recreate_cluster
 
 from kinds import all_if_thorough
 from publishing_services import Shop
@@ -143,7 +143,7 @@ class ObservedWalk(Walk):
 
 @pytest.mark.parametrize("plan", PLANS[:3], ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
-def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str, plan: Sequence[Sequence[int]]) -> None:
+def test_observer_reads_are_committed_and_as_fresh_as_reported(name: str, plan: Sequence[Sequence[int]]) -> None:
     replies = 0
     for seed in range(WALKS + 1):
         walk = ObservedWalk(name, plan, seed, durable=bool(seed % 2))
@@ -299,7 +299,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     assert observed.port.stopped is None
 
 
-def test_an_observer_waits_longer_for_a_piece_of_a_checkpoint() -> None:
+def test_an_observer_waits_longer_for_a_chunk_of_a_checkpoint() -> None:
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
     observed.add(25)
     observed.observe()
@@ -353,7 +353,7 @@ def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():
     assert observed.own.take_sent() == []
 
 
-def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
+def test_an_observer_stops_when_the_cluster_is_recreated() -> None:
     observed = Observed()
     observed.add(5)
     recreate_cluster(observed.stage)
@@ -362,7 +362,7 @@ def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
 
 
 @pytest.mark.parametrize("has_entries", [False, True])
-def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew(has_entries):
+def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_recreated(has_entries):
     """The new cluster has no checkpoint, so nobody answers a request for a chunk."""
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
     stage = observed.stage
@@ -406,7 +406,7 @@ def test_an_observer_goes_on_with_a_replica_that_answers() -> None:
     observed.follow(4, lambda flight: {flight.source, flight.destination} != cut_off)
 
 
-def test_an_observer_answers_at_once_who_allows_for_two_seconds() -> None:
+def test_an_observer_replies_at_once_if_two_seconds_of_staleness_are_allowed() -> None:
     observed = Observed()
     observed.add(3)
     for _ in range(3):
@@ -414,7 +414,7 @@ def test_an_observer_answers_at_once_who_allows_for_two_seconds() -> None:
         assert observed.read(2_000 * MS, within_ms=0) == 3
 
 
-def test_an_observer_answers_who_wants_the_newest_state_as_soon_as_a_call_has_ended() -> None:
+def test_an_observer_serves_a_fresh_read_as_soon_as_a_call_has_ended() -> None:
     observed = Observed()
     for count in range(1, 6):
         observed.follow(1)
@@ -422,7 +422,7 @@ def test_an_observer_answers_who_wants_the_newest_state_as_soon_as_a_call_has_en
     assert observed.observer.reads.metrics()["queries"] == 5
 
 
-def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
+def test_an_observer_says_so_if_an_operation_needs_a_log_entry() -> None:
     observed = Observed()
     observed.add(1)
     observed.observer.reads.on_message(PROGRAM, StaleQuery(1, 10_000 * MS, CODEC.encode("add", ())))
@@ -431,7 +431,7 @@ def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
     assert reply.result is None
 
 
-def test_an_observer_keeps_no_more_questions_than_it_has_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_reads_at_an_observer_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others are asked again."""
     monkeypatch.setattr("stretto.replication.reconfig.observer._MAX_WAITING", 2)
     observed = Observed()
@@ -452,7 +452,7 @@ def test_an_observer_gives_its_state_to_admins_only() -> None:
         assert len(own.take_sent()) == count
 
 
-def test_an_observer_gives_a_checkpoint_ahead_of_the_questions() -> None:
+def test_an_observer_gives_a_checkpoint_ahead_of_the_requests() -> None:
     """As members do."""
     observed = Observed(Limits(checkpoint_operations=10))
     observed.add(15)
@@ -495,7 +495,7 @@ def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for
     assert [value for _, reply in observed.own.take_sent() for _, made in reply.events for _, _, value in made] == [b"\x04"]
 
 
-def test_an_observer_that_is_cut_off_stops_saying_that_there_is_no_news():
+def test_an_observer_that_is_cut_off_stops_saying_that_there_are_no_new_events():
     observed = Observed()
     observed.add(1)
     for cut_off in (None, FOLLOWER, None):
@@ -515,7 +515,7 @@ def test_an_observer_goes_on_when_its_source_dies() -> None:
     assert observed.read(0) == 10
 
 
-def test_an_observer_without_a_majority_answers_only_who_allows_for_it() -> None:
+def test_an_observer_without_a_majority_serves_only_reads_that_allow_the_staleness() -> None:
     observed = Observed()
     observed.add(5)
     assert observed.read(0) == 5
@@ -556,7 +556,7 @@ def test_an_observer_counts_in_no_quorum_and_answers_no_call() -> None:
     assert observed.observer.state.committed == observed.observer.state.log.last
 
 
-def test_an_observer_makes_the_next_mark_at_once_for_a_question_that_came_after_the_last_one():
+def test_an_observer_makes_the_next_mark_at_once_for_a_request_that_came_after_the_last_one():
     observed = Observed()
     observed.add(1)
     for number in (1, 2):

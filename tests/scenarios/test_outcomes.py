@@ -84,7 +84,7 @@ def test_a_replica_that_stops_blames_no_operation_whose_results_are_equal():
 
 @pytest.mark.parametrize("odd", [0, 1, 2])
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_one_that_differs_is_not_believed_and_stops(name: str, odd: int) -> None:
+def test_a_diverged_replica_is_outvoted_and_stops(name: str, odd: int) -> None:
     stage, replicas, client = stage_of(name)
     damage(replicas[odd])
     results = [call(stage, client) for _ in range(3)]
@@ -150,7 +150,7 @@ def test_the_copy_of_a_damaged_state_is_no_second_voter() -> None:
 
 
 @pytest.mark.parametrize("several", [False, True])
-def test_neither_is_it_one_when_checkpoints_are_compared(several: bool) -> None:
+def test_a_copy_has_no_second_vote_when_checkpoints_are_compared(several: bool) -> None:
     """r0's state has a flipped bit that no result shows. r2 has copied it, so their next checkpoints are equal. r1 is right."""
     stage, replicas, client = stage_of("adaptive", checkpoint_operations=5)
     while replicas[0].state.log.last < 10:
@@ -181,7 +181,7 @@ def test_the_votes_of_copies_of_copies() -> None:
     assert independent_votes(values, alone | {1: SEVERAL, 2: 1})["x"] == 3, "who has copied from several says nothing, nor do its copies"
 
 
-def test_a_copy_stays_one_when_it_is_started_again() -> None:
+def test_a_copied_state_stays_a_copy_after_a_restart() -> None:
     stage = Stage(ADAPTIVE, 3, Counter, durable=True, limits=Limits(checkpoint_operations=5))
     client = stage.client()
     for _ in range(12):
@@ -288,7 +288,7 @@ def test_one_comparison_goes_on_at_a_time_and_without_a_majority_they_become_rar
     assert [event for _, event, _ in stage.reports].count("outcomes differ") == 1
 
 
-def test_a_comparison_ends_when_all_agree_and_only_who_is_silent_is_asked_again() -> None:
+def test_a_comparison_ends_on_agreement_and_retries_only_silent_replicas() -> None:
     stage, (r0, *_), _ = stage_of("adaptive")
     r0.outcomes.compare(r0.state.log.last)
     stage.lose(to=2)
@@ -332,7 +332,7 @@ def test_a_majority_is_needed_against_a_checkpoint() -> None:
     assert list(stopped(stage)) == [0]
 
 
-def test_a_copy_stays_one_when_the_members_change() -> None:
+def test_a_copied_state_stays_a_copy_after_a_membership_change() -> None:
     """They have other indices then, so it counts as a copy of several."""
     _, (r0, r1, _), _ = stage_of("adaptive")
     for copied_from, counts_as in ((0, 1), (2, SEVERAL)):
@@ -359,7 +359,7 @@ def test_the_first_difference_is_found_in_a_long_log(before_last: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["start", "opening", "call"])
-def test_who_does_not_know_its_own_outcome_does_not_judge(name: str) -> None:
+def test_a_replica_that_does_not_know_its_own_outcome_does_not_judge(name: str) -> None:
     """The others differ at a position of which it has dropped the entry, or which has no operation."""
     stage, (r0, *_), client = stage_of("adaptive", 5, checkpoint_operations=5)
     for _ in range(20):
@@ -402,7 +402,7 @@ def test_a_follower_compares_when_its_leader_knows_of_another_outcome() -> None:
     assert seen == [(0, 0), (last, 0), (0, 2)]
 
 
-def test_what_a_log_begins_with_is_agreed_upon() -> None:
+def test_the_outcome_at_the_log_start_counts_as_agreed() -> None:
     """r2 leads, and its state has come as a checkpoint. A client may ask for the last result, and nothing follows."""
     stage, (r0, *_), client = stage_of("multipaxos", checkpoint_operations=5)
     while r0.state.log.last < 10:
@@ -422,7 +422,7 @@ def test_what_a_log_begins_with_is_agreed_upon() -> None:
     ("copied_from", "equal", "other", "rests_on"),
     [(0, [0], [], 0), (0, [0], [1], 0), (0, [1], [0], 2), (SEVERAL, [1], [], SEVERAL), (SEVERAL, [0, 1], [], 2)],
 )
-def test_a_copy_is_none_any_more_when_others_than_its_source_have_its_state(
+def test_a_copy_regains_its_vote_when_independent_replicas_confirm_it(
     copied_from: int, equal: list[int], other: list[int], rests_on: int
 ) -> None:
     """The source of one that was copied from several is not known: it needs a majority. `equal`, `other`: whose checkpoints are so."""
@@ -440,7 +440,7 @@ def test_a_copy_is_none_any_more_when_others_than_its_source_have_its_state(
     assert r2.transfer.copied_from == rests_on
 
 
-def test_each_comparison_waits_for_all_answers() -> None:
+def test_each_comparison_waits_for_all_replies() -> None:
     """However long the one before it has waited."""
     stage, (r0, *_), _ = stage_of("adaptive")
     waited = []
@@ -471,7 +471,7 @@ def test_outcomes_can_be_compared_where_the_log_begins() -> None:
     assert [cast(Outcomes, flight.message).values for flight in stage.waiting(Outcomes, source=0)] == [(0,), (0,)]
 
 
-def test_a_copy_of_several_is_none_any_more_when_a_majority_has_its_state() -> None:
+def test_a_copy_from_several_sources_regains_its_vote_when_a_majority_confirms_it() -> None:
     stage, (_, _, r2), client = stage_of("adaptive", checkpoint_operations=5)
     r2.transfer.set_origin(SEVERAL)
     for _ in range(12):

@@ -5,7 +5,7 @@ from acting import MS, open_sessions, stage_of
 from stretto.replication.messages import Request
 
 
-def test_it_fetches_them_each_time():
+def test_overdue_commits_are_fetched_each_time():
     stage, (r0, *_, r4) = stage_of(5)
     (client,) = open_sessions(stage, 1)
     for repairs in (1, 2):

@@ -92,7 +92,7 @@ def test_a_backup_is_made(stage):
     assert done
 
 
-def test_chunks_whose_turn_never_comes_take_limited_memory():
+def test_out_of_order_chunks_take_limited_memory():
     early, data = EarlyChunks(), bytes(1 << 20)
     for number in range(100):
         chunk = CheckpointChunk(1, b"", 0, b"%d" % number, None, 0, data)

@@ -56,7 +56,7 @@ def test_a_difference_found_by_a_heartbeat_does_not_count_completed_requests():
 
 
 @pytest.mark.parametrize(("distance", "is_slow"), [(WINDOW - 1, True), (WINDOW, False)])
-def test_mended_requests_add_up_only_within_a_window(distance, is_slow):
+def test_repaired_requests_add_up_only_within_a_window(distance, is_slow):
     monitor = ReorderingMonitor()
     monitor.on_order_repaired(TOLERATED, last=500, now_ns=0)
     monitor.on_order_repaired(1, last=500 + distance, now_ns=0)

@@ -92,7 +92,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("name", EVERY)
-def test_a_query_has_no_place_in_the_log_and_takes_one_round_trip(name: str) -> None:
+def test_a_query_needs_no_log_entry_and_takes_one_round_trip(name: str) -> None:
     cluster = Cluster(name)
     before = cluster.last
     handle = cluster.begin("read", reads=True)
@@ -103,14 +103,14 @@ def test_a_query_has_no_place_in_the_log_and_takes_one_round_trip(name: str) -> 
 
 
 @pytest.mark.parametrize("name", EVERY)
-def test_what_is_no_query_takes_effect_once_by_the_log(name: str) -> None:
+def test_a_write_sent_as_a_query_takes_effect_once_through_the_log(name: str) -> None:
     cluster = Cluster(name)
     assert cluster.call("add", 5, reads=True) == 6
     assert cluster.call("read", reads=True) == 6
 
 
 @pytest.mark.parametrize("name", EVERY)
-def test_what_asks_for_time_or_randomness_gets_it_by_the_log(name: str) -> None:
+def test_a_query_that_needs_time_or_randomness_goes_through_the_log(name: str) -> None:
     cluster = Cluster(name)
     before = cluster.last[0]
     assert cluster.call("age_ns", reads=True) >= 0
@@ -164,7 +164,7 @@ def test_a_replica_that_lacks_a_completed_operation_answers_nobody_alone(name: s
     assert cluster.end("read", read) == 6
 
 
-def test_equal_answers_of_a_majority_are_not_enough_where_replicas_order_by_arrival() -> None:
+def test_equal_replies_of_a_majority_are_not_enough_where_replicas_order_by_arrival() -> None:
     """Two replicas have an operation that has not completed, and may yet be replaced."""
     for name in ("adaptive", "speculative", "fastpaxos"):
         cluster = Cluster(name)
@@ -200,7 +200,7 @@ def test_equal_results_of_different_logs_do_not_count(name: str) -> None:
     assert read not in stage.results
 
 
-def test_a_replica_that_is_down_costs_a_wait_and_not_an_answer() -> None:
+def test_a_replica_that_is_down_costs_a_wait_and_not_a_reply() -> None:
     cluster = Cluster("speculative")
     cluster.stage.crash(2)
     handle = cluster.begin("read", reads=True)
@@ -213,7 +213,7 @@ def test_a_replica_that_is_down_costs_a_wait_and_not_an_answer() -> None:
     assert cluster.client.metrics()["queries"] == before
 
 
-def test_differing_answers_lead_to_no_slow_path() -> None:
+def test_differing_replies_lead_to_no_slow_path() -> None:
     cluster = Cluster("adaptive")
     stage = cluster.stage
     cluster.begin("add", 5)
@@ -257,7 +257,7 @@ def test_queries_beyond_those_under_way_wait_for_them() -> None:
     assert {CODEC.decode("text", cast(bytes, stage.results[handle])) for handle in handles} == {"x" * 100}
 
 
-def test_answers_to_a_query_that_make_no_sense_are_ignored() -> None:
+def test_replies_to_a_query_that_make_no_sense_are_ignored() -> None:
     cluster = Cluster("adaptive")
     handle = cluster.stage.call(cluster.client, CODEC.encode("read", ()), reads=True)
     number = cast(Query, cluster.stage.waiting(Query)[0].message).number

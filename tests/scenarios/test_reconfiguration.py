@@ -97,7 +97,7 @@ def test_the_members_change(name: str, before: list[int], after: list[int]) -> N
         assert replica.transfer.copied_from == replica.group.index, "its state is no copy"
 
 
-def test_a_client_counts_answers_by_the_quorums_of_the_epoch() -> None:
+def test_a_client_counts_replies_by_the_quorums_of_the_epoch() -> None:
     """A client that knows one replica would take the leader's reply alone for a committed one."""
     epochs = Epochs(protocol("adaptive"), 1, machine)
     client = epochs.client()
@@ -116,7 +116,7 @@ def test_a_client_counts_answers_by_the_quorums_of_the_epoch() -> None:
     assert handle in stage.results
 
 
-def test_a_change_is_refused_that_rests_on_a_member_which_is_down() -> None:
+def test_a_change_that_depends_on_a_dead_member_is_refused() -> None:
     epochs = Epochs(protocol("adaptive"), 3, machine)
     epochs.last.crash(1)
     epochs.last.run(2_000 * MS)
@@ -127,7 +127,7 @@ def test_a_change_is_refused_that_rests_on_a_member_which_is_down() -> None:
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos"])
 @pytest.mark.parametrize("lost", [1, 2])
-def test_a_change_is_given_up_if_a_member_dies_on_which_it_rests(name: str, lost: int) -> None:
+def test_a_change_is_abandoned_if_a_required_member_dies(name: str, lost: int) -> None:
     """Else calls would wait until it is back."""
     epochs = Epochs(protocol(name), 3, machine)
     client = epochs.client()
@@ -224,7 +224,7 @@ def test_only_an_admin_changes_the_members_and_only_those_it_has_seen() -> None:
     ]
 
 
-def test_all_whom_it_concerns_are_told_of_the_next_epoch() -> None:
+def test_all_affected_nodes_learn_of_the_next_epoch() -> None:
     epochs = Epochs(protocol("adaptive"), 3, machine)
     client, waits = epochs.client(), OPERATOR + 1
     epochs.last.call(client, CODEC.encode("put", (b"a", b"1")))
@@ -298,7 +298,7 @@ def test_a_large_result_can_be_fetched_after_the_members_have_changed() -> None:
     assert CODEC.decode("get", cast(bytes, epochs.last.results[handle])) == value
 
 
-def test_who_was_followed_says_nothing_any_more() -> None:
+def test_a_superseded_replica_sends_nothing() -> None:
     """r1 takes the end of the epoch for committed when the next one begins, and has a checkpoint there. Its group is over by then."""
     epochs = Epochs(protocol("adaptive"), 3, machine, limits=Limits(checkpoint_operations=1))
     client, stage = epochs.client(), epochs.last
@@ -316,7 +316,7 @@ def test_who_was_followed_says_nothing_any_more() -> None:
 
 
 @pytest.mark.parametrize(("leads", "has_ended", "view"), [(True, True, 1), (False, True, 0), (True, False, 0)])
-def test_who_has_ended_an_epoch_in_place_of_the_next_leader_does_not_wait_for_that(leads: bool, has_ended: bool, view: int) -> None:
+def test_a_replica_that_ended_an_epoch_for_a_silent_leader_does_not_wait_for_it(leads: bool, has_ended: bool, view: int) -> None:
     """It was to lead both, so it is silent. Who only followed, or was told of the end by others, knows nothing against it."""
     epochs = Epochs(protocol("adaptive"), 3, machine)
     epochs.run(100 * MS)
@@ -333,7 +333,7 @@ def test_who_has_ended_an_epoch_in_place_of_the_next_leader_does_not_wait_for_th
     assert (after.group.last_normal_view, after.view) == (0, view)
 
 
-def test_who_is_started_again_between_two_epochs_begins_the_next_with_its_data() -> None:
+def test_a_replica_that_is_restarted_between_two_epochs_begins_the_next_with_its_data() -> None:
     """It did not know that the last entry is committed. Then it leaves the first view, and knows that after each later start."""
     epochs = Epochs(protocol("adaptive"), 3, machine)
     stage = epochs.last
@@ -347,7 +347,7 @@ def test_who_is_started_again_between_two_epochs_begins_the_next_with_its_data()
     assert (again.state.committed, again.group.last_normal_view, again.view) == (membership.position, first, first + 5)
 
 
-def test_who_has_left_the_first_view_of_an_epoch_before_it_had_the_state_does_not_enter_it() -> None:
+def test_a_replica_that_has_left_the_first_view_of_an_epoch_before_it_had_the_state_does_not_enter_it() -> None:
     """The state had come, but no view, when it was started again. What it has left may go on without it, and have committed more."""
     epochs = Epochs(protocol("adaptive"), 3, machine)
     epochs.run(100 * MS)
@@ -393,7 +393,7 @@ def test_a_member_without_state_names_the_present_members():
 
 
 @pytest.mark.parametrize("incarnation", [0, 77], ids=["no incarnation", "that of an observer"])
-def test_who_lost_its_data_and_ended_before_it_had_recovered_recovers_again(incarnation: int) -> None:
+def test_a_replica_that_lost_its_data_and_ended_before_it_had_recovered_recovers_again(incarnation: int) -> None:
     """It has written a little since, so its directory has a number. But there is nothing in it that could be old."""
     epochs = Epochs(protocol("adaptive"), 3, machine, durable=True)
     epochs.wait_to_join(places(3)[0])
@@ -541,7 +541,7 @@ def test_a_change_that_was_given_up_is_another_one_than_the_next() -> None:
 
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
 @pytest.mark.parametrize("calls", [1, 2, 5, 6, 7, 8, 20])
-def test_an_old_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name, calls):
+def test_a_stale_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name, calls):
     """A group of one has grown. Its first member starts with a copy from before that, and is a majority of the members that it knows."""
     epochs = Epochs(protocol(name), 1, machine, durable=True)
     first, client = epochs.stages[0], epochs.client()

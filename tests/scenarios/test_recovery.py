@@ -202,7 +202,7 @@ def test_incarnation_used_twice() -> None:
     assert start_number(r4.group.incarnation) > start_number(taken)
 
 
-def test_answers_to_an_earlier_incarnation_do_not_count() -> None:
+def test_replies_to_an_earlier_incarnation_do_not_count() -> None:
     stage, _ = stage_of(3)
     stage.crash(2)
     restart(stage, 2)
@@ -430,7 +430,7 @@ def test_peers_that_know_a_lower_number_do_not_confirm_a_higher_one():
     assert r4.group.status is Status.LOST_STATE
 
 
-def test_a_replica_in_its_first_start_learns_the_number_that_another_one_waits_for():
+def test_a_replica_in_its_bootstrap_learns_the_number_that_another_one_waits_for():
     """The others lack the last reply of replica 2, which has restarted twice. Only replica 0 has heard of the first restart."""
     stage = first_start()
     stage.run(30 * MS, lambda flight: flight.source != 2 or not all(getattr(flight.message, "first", [0])))
@@ -444,7 +444,7 @@ def test_a_replica_in_its_first_start_learns_the_number_that_another_one_waits_f
     assert start_number(r2.group.incarnation) == 3
 
 
-def test_a_replica_that_takes_a_new_incarnation_does_not_enter_the_view_of_its_former_one():
+def test_a_replica_that_takes_a_new_incarnation_does_not_enter_the_view_of_its_previous_one():
     """Another process may have served as this replica in a later view."""
     stage, (r0, _, _) = stage_of(3)
     (client,) = open_sessions(stage, 1)
@@ -481,7 +481,7 @@ def test_bootstrap_waits_for_all() -> None:
     assert all(replica.metrics()["status"] == "normal" for replica in stage.replicas)
 
 
-def test_a_first_start_is_completed_though_another_has_died() -> None:
+def test_a_bootstrap_is_completed_though_another_has_died() -> None:
     """The others are in service, since they have this replica's replies. One of them crashes before it has sent its own reply."""
     stage = first_start()
     stage.run(50 * MS, lambda flight: not (isinstance(flight.message, BootstrapReply) and (flight.source, flight.destination) == (2, 1)))
@@ -493,7 +493,7 @@ def test_a_first_start_is_completed_though_another_has_died() -> None:
     assert stage.results[handle] == b""
 
 
-def test_who_fetches_the_log_of_a_view_that_admits_it_asks_all_to_recover() -> None:
+def test_a_replica_that_fetches_the_log_of_a_view_that_admits_it_asks_all_to_recover() -> None:
     """Also those that had answered it when it started for the first time: one of the others may be gone."""
     stage = first_start()
     stage.run(50 * MS, lambda flight: not (isinstance(flight.message, BootstrapReply) and (flight.source, flight.destination) == (2, 1)))
@@ -520,7 +520,7 @@ def test_bootstrap_of_a_known_replica_ends_in_recovery() -> None:
     assert stage.replicas[1].metrics()["status"] == "normal"
 
 
-def test_a_replica_that_crashes_during_the_first_start_recovers() -> None:
+def test_a_replica_that_crashes_during_the_bootstrap_recovers() -> None:
     """It recovers among others that are still starting."""
     stage, _ = stage_of(3)
     for index in range(3):

@@ -63,7 +63,7 @@ def test_a_message_of_no_view_does_not_show_that_a_member_takes_part_in_ours():
     assert not leader.detector.heard_since(1, stage.now_ns)
 
 
-def test_a_leader_that_hears_no_majority_sends_no_sign_of_life():
+def test_a_leader_that_hears_from_no_majority_sends_no_heartbeat():
     stage, _ = begun("multipaxos")
     stage.now_ns += stage.config.timeouts.ns("leader_timeout") + 1
     stage.fire(0, "heartbeat")
@@ -149,7 +149,7 @@ def test_a_replica_tells_the_digest_of_a_checkpoint_that_it_has_read():
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative"])
-def test_each_answer_for_an_unknown_session_names_the_oldest_use_of_any(name):
+def test_each_reply_for_an_unknown_session_names_the_oldest_use_of_any(name):
     stage, _ = begun(name)
     replica = stage.replicas[1]
     (session,) = replica.state.sessions.records

@@ -15,7 +15,7 @@ from stretto.testing.stage import Stage
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated"])
-def test_it_commits_what_it_executes(name: str) -> None:
+def test_a_single_replica_commits_each_executed_entry(name: str) -> None:
     stage = Stage(protocol(name), 1, NullMachine)
     client = stage.client()
     handles = [stage.call(client, b"x") for _ in range(3)]
@@ -26,7 +26,7 @@ def test_it_commits_what_it_executes(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["multipaxos", "multipaxos-batched"])
-def test_it_waits_for_no_sign_of_life(name: str) -> None:
+def test_a_single_replica_waits_for_no_heartbeat(name: str) -> None:
     stage = Stage(protocol(name), 1, NullMachine)
     client = stage.client()
     handle = stage.call(client, b"x")
@@ -54,7 +54,7 @@ def test_a_single_server_compacts_its_disk():
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_it_answers_before_any_timeout(name):
+def test_a_single_replica_replies_before_any_timeout(name):
     cluster = Cluster(name, n=1)
     called_ns = cluster.world.now_ns
     assert isinstance(cluster.call(), bytes)

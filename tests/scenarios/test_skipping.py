@@ -118,7 +118,7 @@ def test_an_operation_is_interrupted_on_the_slow_path():
 
 @pytest.mark.parametrize("name", EVERY)
 @pytest.mark.parametrize("hears", [True, False])
-def test_the_calls_that_travelled_with_it_go_on_in_their_order(name: str, hears: bool) -> None:
+def test_calls_batched_with_a_skipped_operation_continue_in_order(name: str, hears: bool) -> None:
     """Unless the client does not hear which operation it was."""
     cluster, results = Cluster(name, together=True), dict[int, Any]()
     cluster.call(b"a")
@@ -173,7 +173,7 @@ def test_a_result_that_a_client_has_stays_though_the_leader_lacks_the_operation(
 @pytest.mark.parametrize("name", all_if_thorough(EVERY, "adaptive", "unreplicated"))
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("checkpoint_operations", [3, 20_000])
-def test_a_late_copy_gets_the_same_answer_also_after_restarts(name: str, durable: bool, checkpoint_operations: int) -> None:
+def test_a_late_copy_gets_the_same_reply_also_after_restarts(name: str, durable: bool, checkpoint_operations: int) -> None:
     if name == "unreplicated" and not durable:
         return  # its state would be gone
     cluster = Cluster(name, durable=durable, limits=Limits(checkpoint_operations=checkpoint_operations))
@@ -307,7 +307,7 @@ def test_a_client_is_told_of_an_endless_operation_only_for_the_request_that_is_g
         assert [flight.message for flight in cluster.stage.waiting(ResultReply)] == [ResultReply(b"", None, each) for each in reported]
 
 
-def test_only_what_runs_is_interrupted() -> None:
+def test_only_a_running_operation_is_interrupted() -> None:
     """A host may ask too late; and not every service can be interrupted."""
     replica, frame = Cluster("adaptive").replicas[0], sys._getframe()
     replica.interrupt(frame, 1, 1)
@@ -344,7 +344,7 @@ def test_a_service_that_cannot_be_interrupted_ends_its_operation() -> None:
     assert stage.results[handle] == b""
 
 
-def test_what_became_of_the_last_requests_that_were_given_up_is_known() -> None:
+def test_outcomes_of_recent_skips_are_kept() -> None:
     replica = Cluster("adaptive").replicas[0]
     for number in range(1, 30):
         replica.skipping._settle(7, number)
@@ -357,7 +357,7 @@ def last_request(cluster: Cluster) -> tuple[int, int]:
     return session, record.number
 
 
-def test_an_operator_is_told_once_and_for_all_what_became_of_a_request() -> None:
+def test_the_reported_outcome_of_a_skip_is_final() -> None:
     """Only one that has not ended takes a view."""
     cluster = Cluster("multipaxos")
     leader, given_up = cluster.replicas[0], []
@@ -405,7 +405,7 @@ def test_a_follower_leaves_it_to_the_leader_to_skip_a_request() -> None:
     assert {replica.view for replica in cluster.replicas} == {0}
 
 
-def test_a_request_that_has_ended_only_here_has_not_ended() -> None:
+def test_a_request_executed_only_locally_has_not_completed() -> None:
     """Its outcome is known when it is committed."""
     cluster = Cluster("speculative")
     cluster.call(b"a")
@@ -418,7 +418,7 @@ def test_a_request_that_has_ended_only_here_has_not_ended() -> None:
     assert (leader.view, leader.metrics()["skipped"]) == (3, {})
 
 
-def test_what_has_come_with_an_operation_that_was_interrupted_is_taken_after_it() -> None:
+def test_requests_in_the_burst_of_an_interrupted_operation_are_accepted_afterwards() -> None:
     """Also by a follower, which begins no view."""
     cluster = Cluster("speculative")
     stage, r2 = cluster.stage, cluster.replicas[2]

@@ -13,7 +13,7 @@ from stretto.replication.messages import Commit, DoViewChange, Request, StartVie
 from stretto.testing.stage import CLIENT_BASE, InFlight
 
 
-def test_answers_of_different_views_never_count_together() -> None:
+def test_replies_of_different_views_never_count_together() -> None:
     """Position and hash are equal, but some of the replicas may have left the older view since."""
     stage, _ = stage_of(3)
     client = cast(SpeculativeClient, open_sessions(stage, 1)[0])
@@ -34,7 +34,7 @@ def test_answers_of_different_views_never_count_together() -> None:
     assert stage.results[handle] == b""
 
 
-def test_only_the_latest_answer_of_a_replica_counts() -> None:
+def test_only_the_latest_reply_of_a_replica_counts() -> None:
     """r1 has exchanged its log since its first reply, and does so again."""
     stage, _ = stage_of(3)
     client = cast(SpeculativeClient, open_sessions(stage, 1)[0])
@@ -225,7 +225,7 @@ def test_a_replica_that_stops_receiving_while_reconciling_starts_at_most_one_vie
     assert max(replica.view_change.view_changes for replica in replicas) <= 1
 
 
-def test_a_replica_that_does_not_hear_the_leader_learns_the_view_from_another() -> None:
+def test_a_replica_that_does_not_hear_from_the_leader_learns_the_view_from_another() -> None:
     """It suspects the leader of a view that is over, and a replica in the present view sends it the StartView."""
     stage, replicas = stage_of(3)
     open_sessions(stage, 1)

@@ -20,7 +20,7 @@ def knowing_all(*, durable=False):
     return stage, stage.waiting(Bootstrap, source=0)[-1].message
 
 
-def test_a_replica_that_restarts_in_its_first_start_knows_of_no_state():
+def test_a_replica_that_restarts_in_its_bootstrap_knows_of_no_state():
     stage, _ = knowing_all(durable=True)
     stage.crash(0)
     stage.restart(0).on_message(CLIENT_BASE, Begin(1))
@@ -35,7 +35,7 @@ def test_first_incarnations_that_are_all_known_do_not_change():
     assert group.first == first
 
 
-def test_a_replica_in_its_first_start_learns_of_a_member_that_has_lost_its_state_since():
+def test_a_replica_in_its_bootstrap_learns_of_a_member_that_has_lost_its_state_since():
     stage, request = knowing_all()
     replica = stage.replicas[0]
     known = later(replica, 2)
@@ -43,14 +43,14 @@ def test_a_replica_in_its_first_start_learns_of_a_member_that_has_lost_its_state
     assert replica.group.incarnations == known
 
 
-def test_a_first_start_disproves_all_notices():
+def test_a_bootstrap_disproves_all_exit_notifications():
     stage, _ = knowing_all()
     stage.replicas[0].on_message(2, Ended())
     stage.settle(lambda flight: isinstance(flight.message, Bootstrap | BootstrapReply))
     assert (stage.replicas[0].group.in_service, stage.replicas[0].group.ended) == (True, {})
 
 
-def test_a_replica_that_waits_says_so_once_in_a_hundred_questions():
+def test_a_replica_that_waits_says_so_once_in_a_hundred_requests():
     stage = blank(1)
     stage.run(250 * stage.config.timeouts.ns("retransmit") + MS)
     assert [event for _, event, _ in stage.reports].count("waits to come into service") == 2

@@ -72,7 +72,7 @@ def test_a_suspicion_counts_in_its_view_only() -> None:
     assert [replica.view for replica in others] == [1, 1]
 
 
-def test_who_is_the_last_of_a_majority_to_suspect_the_leader_starts_the_next_view() -> None:
+def test_the_suspicion_that_completes_a_majority_starts_the_next_view() -> None:
     _, (_, r1, _), _ = stage_of("multipaxos", 3)
     r1.on_message(2, Suspect(r1.group.incarnations, 0))
     assert r1.view == 0

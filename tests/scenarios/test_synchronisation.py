@@ -61,7 +61,7 @@ def test_a_request_that_comes_again_is_answered_again(name: str, answering: list
     assert stage.replicas[0].state.log.last == last
 
 
-def test_an_answer_to_an_earlier_question_does_not_count_for_the_present_one() -> None:
+def test_a_reply_to_an_earlier_request_does_not_count_for_the_present_one() -> None:
     stage, (r0, *_) = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stage.fire(0, "sync")
@@ -158,7 +158,7 @@ def test_a_follower_with_another_log_says_nothing_about_the_leaders_results() ->
     assert r0.state.agreement == agreed
 
 
-def test_who_has_answered_does_not_count_as_silent() -> None:
+def test_a_replica_that_has_answered_does_not_count_as_silent() -> None:
     stage, (r0, *_) = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stage.call(client, b"x")
@@ -221,7 +221,7 @@ def test_a_follower_says_nothing_of_a_log_that_it_is_about_to_change() -> None:
 
 
 @pytest.mark.parametrize("further", [0, 1])
-def test_a_follower_answers_when_its_repaired_log_reaches_the_position(further: int) -> None:
+def test_a_follower_replies_when_its_repaired_log_reaches_the_position(further: int) -> None:
     stage, (r0, *_, r4), _ = differing_follower()
     committed = r0.state.committed
     stage.deliver(Commit)
@@ -246,7 +246,7 @@ def test_a_repair_is_not_begun_twice() -> None:
     assert r4.state.log.last_hash == r0.state.log.last_hash
 
 
-def test_an_old_question_about_what_is_compacted_is_ignored() -> None:
+def test_an_old_request_about_what_is_compacted_is_ignored() -> None:
     stage, (r0, r1, _) = stage_of(3, checkpoint_operations=3)
     (client,) = open_sessions(stage, 1)
     for _ in range(9):
@@ -260,7 +260,7 @@ def test_an_old_question_about_what_is_compacted_is_ignored() -> None:
     r1.check_invariants()
 
 
-def test_a_follower_forwards_nothing_while_the_leader_waits_for_answers() -> None:
+def test_a_follower_forwards_nothing_while_the_leader_waits_for_replies() -> None:
     """The leader's log may be longer than its open request says."""
     stage, (r0, r1, _) = stage_of(3)
     one, two = open_sessions(stage, 2)
@@ -296,7 +296,7 @@ def test_a_leader_waits_longer_for_followers_that_are_silent_again_and_again() -
     assert view_after(120) == 6
 
 
-def test_it_waits_less_again_when_they_have_answered_in_time_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sync_timeout_shrinks_after_many_timely_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.protocols.speculative.synchronisation._CALM_ROUNDS", 3)
     stage, (r0, *_) = stage_of(3)
     r0.sync._longer, r0.sync._calm_rounds = 16, 0
@@ -370,7 +370,7 @@ def test_committed_entries_that_do_not_arrive_are_fetched_once_in_each_view() ->
     assert r4.state.log.last_hash == replicas[0].state.log.last_hash
 
 
-def test_the_conflicts_of_so_many_clients_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_conflict_counters_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.protocols.speculative.synchronisation.MAX_CONFLICTING_CLIENTS", 1)
     _, (r0, *_) = stage_of(3)
     for client in (CLIENT_BASE, CLIENT_BASE + 1, CLIENT_BASE):

@@ -125,7 +125,7 @@ def test_a_client_that_was_idle_asks_before_it_stamps():
     assert cluster.ahead_s() == about(1)  # during quiescence, the time is steered half as fast
 
 
-def test_a_client_that_stands_still_between_question_and_answer_asks_again():
+def test_a_client_that_stands_still_between_request_and_answer_asks_again():
     cluster = Cluster()
     cluster.call()
     cluster.run(3)
@@ -178,7 +178,7 @@ def test_a_client_whose_virtual_machine_was_paused_asks_before_it_stamps(name, p
     assert cluster.ahead_s() == about(0)
 
 
-def test_a_leader_whose_clock_has_stood_still_catches_up_with_its_followers():
+def test_a_leader_whose_clock_has_was_paused_catches_up_with_its_followers():
     cluster = Cluster()
     cluster.run(3)
     cluster.replicas[0].take_back_time(SECOND)
@@ -200,7 +200,7 @@ def test_a_paused_leader_takes_the_time_of_a_follower_that_has_not_heard_it_for_
     assert cluster.ahead_s() == about(0)
 
 
-def test_a_replica_whose_wall_clock_shows_a_pause_tells_no_time_until_others_confirm_it():
+def test_a_replica_whose_wall_clock_shows_a_pause_reports_no_time_until_others_confirm_it():
     """A client that hears nobody else would believe it."""
     cluster = Cluster()
     leader, follower, dead = cluster.replicas
@@ -282,7 +282,7 @@ def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_misse
 
 
 @pytest.mark.parametrize("dead", [0, 1])
-def test_calls_go_on_at_once_when_all_machines_of_a_resting_cluster_have_slept(dead):
+def test_calls_go_on_at_once_when_all_machines_of_a_quiescent_cluster_have_slept(dead):
     cluster = Cluster(dead=dead)
     cluster.call()
     cluster.run(5)
@@ -299,7 +299,7 @@ def test_calls_go_on_at_once_when_all_machines_of_a_resting_cluster_have_slept(d
     assert cluster.world.now_ns - woke_ns < SECOND / 4
 
 
-def test_a_resting_cluster_tells_the_time_whenever_it_is_asked():
+def test_a_quiescent_cluster_reports_the_time_whenever_it_is_asked():
     cluster = Cluster("adaptive")
     cluster.call()
     for tenths in range(21, 61, 3):
@@ -309,7 +309,7 @@ def test_a_resting_cluster_tells_the_time_whenever_it_is_asked():
         assert cluster.world.now_ns - asked_ns < SECOND / 100
 
 
-def test_time_goes_on_from_the_log_when_all_are_started_again_with_clocks_that_are_behind_it():
+def test_time_goes_on_from_the_log_when_all_are_restarted_with_clocks_that_are_behind_it():
     cluster = Cluster(ahead_s=HOUR_S, durability="disk")
     before_s = cluster.time_s()
     cluster.set_clocks(0)
@@ -453,7 +453,7 @@ def test_steering_drops_no_request(step_s):
     assert not any("stamped far ahead of the cluster's time" in machine.node.group.ignored for machine in cluster.replicas)
 
 
-def test_a_leader_that_a_stamp_shows_to_be_behind_asks_for_the_time_at_once():
+def test_a_leader_that_a_timestamp_shows_to_be_behind_asks_for_the_time_at_once():
     cluster = Cluster()
     cluster.call()
     leader = cluster.replicas[0]
@@ -508,7 +508,7 @@ def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
 @pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS[:-1], "adaptive"))
 @pytest.mark.parametrize(("paused", "down"), list(permutations(range(3), 2)))
 @pytest.mark.parametrize("together_s", [0, 2])
-def test_a_call_that_one_replica_has_kept_from_a_former_time_does_not_bring_that_time_back(name, paused, down, together_s):
+def test_a_call_that_one_replica_has_kept_from_a_previous_time_does_not_bring_that_time_back(name, paused, down, together_s):
     cluster = Cluster(name, durability="disk")
     keeper, bystander = cluster.replicas[paused], cluster.clients[0]
     others = [machine for machine in cluster.replicas if machine is not keeper]

@@ -145,7 +145,7 @@ QUICK = ("adaptive", 3, "a witness", "before"), ("adaptive", 5, "another", "befo
 
 
 @pytest.mark.parametrize(("name", "n", "leads", "arrives"), all_if_thorough(CASES, *QUICK))
-def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log(name, n, leads, arrives, monkeypatch):
+def test_replicas_that_were_away_let_no_timestamp_from_before_the_time_went_back_into_the_log(name, n, leads, arrives, monkeypatch):
     """The request reaches them before or after they take part in a view again. They hear of the present time only later."""
     cluster, slow, witnesses, request = lose_the_time(name, n)
     cluster.run(0.5)
@@ -177,7 +177,7 @@ def test_a_restarted_leader_takes_the_time_over_in_a_new_view(restarted):
     assert cluster.replicas[0].node.view == 3
 
 
-def test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader(monkeypatch):
+def test_a_follower_does_not_bring_back_a_timestamp_from_the_pause_of_its_leader(monkeypatch):
     """The leader's machine runs on beside the other follower, which has missed its origin. So the time goes back by the pause."""
     cluster = WatchedCluster("adaptive", timeouts=NO_SUSPICION)
     other, leader, witness = cluster.replicas

@@ -113,7 +113,7 @@ def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks
     cluster.check_leases()
 
 
-def test_a_follower_with_slow_questions_does_not_count_a_pause_of_the_leaders_machine_twice():
+def test_a_follower_with_slow_requests_does_not_count_a_pause_of_the_leaders_machine_twice():
     cluster = BusyCluster(timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=2_000))
     with cluster.links.delayed(cluster.replicas[2], cluster.machines, "out", 1):
         cluster.work(10)
@@ -248,7 +248,7 @@ def test_leases_end_on_time_although_the_leader_fails_again_and_again(fault):
     assert cluster.ahead_s() == pytest.approx(0, abs=0.1)
 
 
-def test_what_changes_of_leader_have_lost_does_not_come_back(monkeypatch):
+def test_time_lost_in_leader_changes_does_not_come_back(monkeypatch):
     """The follower gets the time over a slow link. Then the leader restarts, and takes that time back over a quick one."""
     cluster = BusyCluster(durability="disk", timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=20_000))
     leader, follower, away = cluster.replicas

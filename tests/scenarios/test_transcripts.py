@@ -38,7 +38,7 @@ def test_normal_case(rewrite: bool) -> None:
     transcript.compare(FOLDER / "speculative-normal-case.txt", rewrite=rewrite)
 
 
-def test_mending(rewrite: bool) -> None:
+def test_log_repair(rewrite: bool) -> None:
     stage = Stage(ADAPTIVE, 3, NullMachine)
     one, two = open_sessions(stage, 2)
     transcript = Transcript(stage)
@@ -58,7 +58,7 @@ def test_mending(rewrite: bool) -> None:
     stage.deliver(AdaptiveReply)
     stage.settle()
     assert all(stage.results[handle] == b"" for handle in handles)
-    transcript.compare(FOLDER / "adaptive-mending.txt", rewrite=rewrite)
+    transcript.compare(FOLDER / "adaptive-log-repair.txt", rewrite=rewrite)
 
 
 def test_view_change(rewrite: bool) -> None:

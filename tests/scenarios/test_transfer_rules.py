@@ -51,7 +51,7 @@ def test_the_next_checkpoint_releases_what_is_kept_for_a_replica_that_asks_no_mo
     assert sender.state.checkpoints.kept_after == {}
 
 
-def test_a_giver_that_has_run_for_long_sends_more_chunks_ahead_with_each_question():
+def test_a_sender_that_has_run_for_long_sends_more_chunks_ahead_with_each_request():
     stage, _ = with_checkpoints()
     sender, port = stage.replicas[0], stage.ports[0]
     stage.now_ns += 60_000 * MS

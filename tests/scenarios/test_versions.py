@@ -226,7 +226,7 @@ def test_a_new_cluster_that_needs_no_other_configuration_stays_in_its_first_view
     assert {replica.view for replica in Cluster("adaptive").replicas} == {0}
 
 
-def test_what_replicas_say_of_their_code_is_said_again_until_the_leader_has_heard_it() -> None:
+def test_code_versions_are_retransmitted_until_the_leader_has_them() -> None:
     """The others know before it that all are ready, and leave it to the leader."""
     cluster = Cluster("adaptive", durable=True)
     cluster.call("add", 0)
@@ -249,7 +249,7 @@ def test_what_replicas_say_of_their_code_is_said_again_until_the_leader_has_hear
     assert cluster.versions() == [2, 2, 2]
 
 
-def test_what_comes_before_the_first_configuration_waits_for_it() -> None:
+def test_early_requests_wait_for_the_first_configuration() -> None:
     stage = Stage(ADAPTIVE, 3, lambda: ServiceMachine(Second))
     client = stage.client()
     handle = stage.call(client, CODEC.encode("count"))
@@ -453,7 +453,7 @@ def test_a_configuration_survives_the_leader_that_made_it() -> None:
     assert cluster.call("add", 2) == 12
 
 
-def test_a_follower_that_missed_the_end_of_the_seal_asks_for_it() -> None:
+def test_a_follower_that_missed_the_end_of_the_barrier_asks_for_it() -> None:
     cluster = Cluster("multipaxos")
     sealed(cluster)
     stage = cluster.stage
@@ -467,7 +467,7 @@ def test_a_follower_that_missed_the_end_of_the_seal_asks_for_it() -> None:
     assert cluster.versions() == [2, 2, 2]
 
 
-def test_a_replica_that_restarts_in_a_sealed_view_waits_on() -> None:
+def test_a_replica_that_restarts_in_a_view_with_a_barrier_waits_on() -> None:
     cluster = Cluster("adaptive", durable=True)
     sealed(cluster)
     stage = cluster.stage
@@ -544,7 +544,7 @@ def test_a_configuration_that_only_its_leader_has_is_rolled_back() -> None:
     assert len({replica.state.machine.snapshot() for replica in cluster.replicas}) == 1
 
 
-def test_who_has_executed_the_configuration_does_not_differ_from_who_has_not() -> None:
+def test_executing_a_configuration_earlier_than_others_is_not_divergence() -> None:
     """Of five, the leader and r4 have executed it. The leader dies, and the next one starts its view without the vote of r4."""
     cluster = Cluster("adaptive", n=5, durable=True)
     cluster.call("add", 0)
@@ -617,7 +617,7 @@ def test_a_failed_upgrade_is_remembered_by_a_checkpoint() -> None:
     assert sorted(failures) == [0, 1, 2]
 
 
-def test_messages_of_a_sealed_view_lead_to_the_next() -> None:
+def test_messages_of_a_view_with_a_barrier_lead_to_the_next() -> None:
     cluster = Cluster("adaptive", durable=True)
     sealed(cluster, reached=(0, 1, 2))
     stage = cluster.stage

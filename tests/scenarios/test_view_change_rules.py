@@ -126,7 +126,7 @@ def test_a_vote_alone_shows_that_its_voter_has_left_the_lower_views() -> None:
     assert (r1.group.status, r1.view) == (Status.NORMAL, 1)
 
 
-def test_what_is_said_again_while_a_view_does_not_start() -> None:
+def test_retransmissions_while_a_view_does_not_start() -> None:
     """All say that they have left the lower views. Who has voted sends the vote again to the new leader, which needs none from itself."""
     stage, (r0, r1, r2), _ = begin()
     r0.view_change.start(1, "scenario")
@@ -156,7 +156,7 @@ def begin_sealed(durable: bool = False) -> Stage:
     return stage
 
 
-def test_what_is_said_again_while_a_sealed_view_does_not_begin() -> None:
+def test_retransmissions_at_a_configuration_barrier() -> None:
     stage = begin_sealed()
     stage.fire(1, "view_change")
     assert sent(stage) == {(1, 0, ViewEntered)}
@@ -164,7 +164,7 @@ def test_what_is_said_again_while_a_sealed_view_does_not_begin() -> None:
     assert sent(stage) == {(0, 1, StartView), (0, 2, StartView)}
 
 
-def test_who_is_started_again_in_a_sealed_view_waits_for_its_leader_not_for_ever() -> None:
+def test_a_replica_restarted_at_a_barrier_times_out_on_its_leader() -> None:
     """It knows of nobody that has left the lower views. But they are over."""
     stage = begin_sealed(durable=True)
     for index in range(3):
@@ -176,7 +176,7 @@ def test_who_is_started_again_in_a_sealed_view_waits_for_its_leader_not_for_ever
     assert (r1.view, r1.group.status) == (4, Status.VIEW_CHANGE)
 
 
-def test_who_has_missed_that_a_sealed_view_has_begun_is_told_again() -> None:
+def test_a_missed_view_begins_is_retransmitted() -> None:
     stage = begin_sealed()
     replicas = cast(list[MultiPaxosReplica], stage.replicas)
     statuses = []
@@ -202,7 +202,7 @@ def test_each_view_that_does_not_start_is_given_twice_the_time_of_the_one_before
     assert waits == [1, 2, 4, 8]
 
 
-def test_who_is_slow_to_enter_a_view_that_has_started_tries_no_other() -> None:
+def test_a_replica_that_is_slow_to_enter_a_view_that_has_started_tries_no_other() -> None:
     """r2 fetches what that begins with."""
     stage, replicas, client = begin()
     stage.call(client, b"x")
@@ -231,7 +231,7 @@ def test_only_the_newest_request_of_a_session_waits_for_the_next_view() -> None:
     assert operations(r2, first) == [b"y"]
 
 
-def test_a_view_change_is_one_to_another_leader() -> None:
+def test_only_a_change_of_leader_counts_as_a_view_change() -> None:
     stage, replicas, _ = begin()
     counted = []
     for view in (1, 4, 5):
@@ -242,7 +242,7 @@ def test_a_view_change_is_one_to_another_leader() -> None:
     assert counted == [(1, 1), (2, 1), (3, 2)]
 
 
-def test_who_hears_of_no_majority_waits_on_in_the_view_that_it_tries_to_start() -> None:
+def test_a_replica_that_hears_of_no_majority_waits_on_in_the_view_that_it_tries_to_start() -> None:
     stage, (_, r1, _), _ = begin()
     r1.view_change.start(1, "scenario")
     for _ in range(3):
@@ -259,7 +259,7 @@ def test_each_votes_once_however_many_have_left_the_lower_views() -> None:
     assert sorted(flight.source for flight in stage.waiting(DoViewChange)) == [0, 2, 3, 4]
 
 
-def test_who_has_lost_its_state_since_its_vote_may_vote_again() -> None:
+def test_a_replica_that_has_lost_its_state_since_its_vote_may_vote_again() -> None:
     stage, (_, r1, *_) = stage_of(5)
     r1.view_change.start(1, "scenario")
     vote = DoViewChange(r1.group.incarnations, 1, 0, 0, r1.state.log.hash_at(0), 0, ())
@@ -325,7 +325,7 @@ def test_only_clients_that_may_wait_are_answered_when_a_view_begins(is_configure
     assert answered == {waiting}
 
 
-def test_who_installs_a_view_already_is_not_sent_it_again() -> None:
+def test_a_replica_that_installs_a_view_already_is_not_sent_it_again() -> None:
     stage, (r0, *_), _ = begin()
     for view in (0, -1):
         assert not stage.in_flight
@@ -416,7 +416,7 @@ def test_other_votes_are_merged_if_a_voter_loses_its_state_while_we_fetch() -> N
     assert (r4.view, r4.group.status) == (4, Status.NORMAL)
 
 
-def test_who_has_what_a_voter_knows_to_be_committed_does_not_fetch_it() -> None:
+def test_a_replica_that_has_what_a_voter_knows_to_be_committed_does_not_fetch_it() -> None:
     stage, (r0, r1, _), client = begin()
     stage.call(client, b"x")
     stage.deliver(Request)
@@ -433,7 +433,7 @@ def test_who_has_what_a_voter_knows_to_be_committed_does_not_fetch_it() -> None:
     assert not stage.waiting(Fetch)
 
 
-def test_who_has_fallen_behind_asks_for_the_view_and_not_at_each_message() -> None:
+def test_a_replica_that_has_fallen_behind_asks_for_the_view_and_not_at_each_message() -> None:
     stage, (r0, r1, _), _ = begin()
     stage.now_ns += 1_000 * MS
     for replica in (r0, r1):
@@ -448,7 +448,7 @@ def test_who_has_fallen_behind_asks_for_the_view_and_not_at_each_message() -> No
         stage.now_ns += stage.config.timeouts.ns("retransmit")
 
 
-def test_a_sealed_view_begins_when_a_majority_has_entered_it() -> None:
+def test_a_view_with_a_barrier_begins_when_a_majority_has_entered_it() -> None:
     """Who begins it earlier executes a configuration that may never be committed."""
     stage = Stage(MULTIPAXOS, 5, NullMachine)
     replicas = cast(list[MultiPaxosReplica], stage.replicas)
@@ -465,7 +465,7 @@ def test_a_sealed_view_begins_when_a_majority_has_entered_it() -> None:
     assert [(replica.group.status, replica.state.configuration.max_sessions) for replica in replicas] == [(Status.NORMAL, 7)] * 5
 
 
-def test_who_enters_a_view_of_an_epoch_that_is_over_starts_no_other() -> None:
+def test_a_replica_that_enters_a_view_of_an_epoch_that_is_over_starts_no_other() -> None:
     """Nothing is committed in it any more, so nobody need wait for that."""
     stage, replicas, _ = begin()
     for replica in replicas:
@@ -499,7 +499,7 @@ def test_a_change_of_members_is_given_up_if_nobody_can_have_committed_it(
     assert barrier.is_given_up([Request(1, CONFIGURATION, brought_by, 0, 0, (encoded,))], votes, [1, 2]) == is_given_up
 
 
-def test_who_has_led_with_the_end_of_an_epoch_has_it_and_with_no_other_one() -> None:
+def test_a_leader_counts_only_for_the_epoch_end_that_it_led_with() -> None:
     """r0 ends its view's log with a change of members, and r1 takes it over; r2 enters only the latter's view. All had a change before,
     with which r2 has led. It was given up."""
     stage, replicas, _ = begin()

@@ -22,7 +22,7 @@ def awaited_s(stage):
 
 
 @pytest.mark.parametrize(("room_bytes", "is_answered"), [(0, False), (4, False), (5, True)])
-def test_a_request_waits_until_the_disks_have_room_for_it(room_bytes, is_answered, monkeypatch):
+def test_a_request_waits_until_the_disks_have_free_space_for_it(room_bytes, is_answered, monkeypatch):
     stage, client = older_than_any_wait(ADAPTIVE)
     monkeypatch.setattr(StagePort, "room_bytes", room_bytes)
     call = stage.call(client, b"four")

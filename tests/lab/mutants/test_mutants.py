@@ -70,18 +70,18 @@ def test_a_step_that_is_not_possible_is_named(step: str) -> None:
         Script("multipaxos", "operations=1,crashes=0", f"r1 late leader\n{step}").played()
 
 
-def test_there_are_enough_of_them_and_each_has_a_name_of_its_own() -> None:
+def test_mutants_are_numerous_and_uniquely_named() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS) >= 25
 
 
 @pytest.mark.parametrize(("source", "count"), [("a = 1", 0), ("self._conflicts += 1; self._conflicts += 1", 2)])
-def test_a_place_that_is_not_found_or_not_the_only_one_is_a_failure(source: str, count: int) -> None:
+def test_planting_fails_unless_the_old_text_occurs_exactly_once(source: str, count: int) -> None:
     with pytest.raises(MutantError, match=f"mutant harmless: its old text occurs {count} times in stretto.protocols.*, not once"):
         HARMLESS.plant(source)
 
 
 @pytest.mark.thorough
-def test_some_are_found(capsys: pytest.CaptureFixture[str]) -> None:
+def test_hunters_detect_sample_mutants(capsys: pytest.CaptureFixture[str]) -> None:
     names = [
         "undo-without-machine",
         "vote-after-state-loss",
@@ -96,7 +96,7 @@ def test_some_are_found(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
-def test_a_scenario_finds_what_only_costs_time(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_scenario_detects_a_performance_only_mutant(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--only", "deadlines-copy-taken-for-late", "--json"]) == 0
     (finding,) = json.loads(capsys.readouterr().out)["findings"]
     assert finding["kind"] == "the scenario fails"
@@ -105,7 +105,7 @@ def test_a_scenario_finds_what_only_costs_time(capsys: pytest.CaptureFixture[str
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("test", "kind"), [("test_queries.py", ""), ("test_nothing.py", "the hunter failed")])
-def test_a_scenario_that_passes_or_is_none_has_not_found(
+def test_a_passing_or_missing_scenario_is_not_a_detection(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], test: str, kind: str
 ) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (replace(HARMLESS, hunter=scenario(test)),))
@@ -115,7 +115,7 @@ def test_a_scenario_that_passes_or_is_none_has_not_found(
 
 
 @pytest.mark.thorough
-def test_a_mutant_that_is_no_program_is_not_found_however_much_follows_its_error() -> None:
+def test_a_broken_mutant_is_not_a_detection_even_with_long_output() -> None:
     old = "self.keeper.resumed_view = record.view"
     hunter = scenario("test_time_after_an_outage.py::test_a_restarted_leader_takes_the_time_over_in_a_new_view")
     finding = asyncio.run(
@@ -125,7 +125,7 @@ def test_a_mutant_that_is_no_program_is_not_found_however_much_follows_its_error
 
 
 @pytest.mark.thorough
-def test_what_changes_nothing_is_not_found(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_harmless_mutant_is_not_detected(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (HARMLESS,))
     assert run(["mutants", "--budget", "1", "--markdown"]) == 1
     heading, _, row = capsys.readouterr().out.splitlines()
@@ -135,7 +135,7 @@ def test_what_changes_nothing_is_not_found(monkeypatch: pytest.MonkeyPatch, caps
 
 
 @pytest.mark.thorough
-def test_what_fails_without_the_mutant_too_is_not_found(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_without_the_mutant_is_not_a_detection(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     impatient = replace(HARMLESS, hunter=swarm("--operations-per-run", "5", "--set", "settle_ns=1"))
     monkeypatch.setattr(mutants_command, "MUTANTS", (impatient,))
     assert run(["mutants", "--json"]) == 1
@@ -144,7 +144,7 @@ def test_what_fails_without_the_mutant_too_is_not_found(monkeypatch: pytest.Monk
     assert finding["kind"] == "found without the mutant too"
 
 
-def test_a_hunter_that_fails_has_not_found(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_hunter_crash_is_not_a_detection(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (replace(HARMLESS, hunter=swarm("--faults", "fire")),))
     assert run(["mutants", "--json"]) == 1
     (finding,) = json.loads(capsys.readouterr().out)["findings"]
@@ -152,7 +152,7 @@ def test_a_hunter_that_fails_has_not_found(monkeypatch: pytest.MonkeyPatch, caps
     assert "'fire' is not a fault" in finding["description"]
 
 
-def test_a_mutant_that_does_not_fit_ends_it_before_it_begins(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stale_mutant_aborts_the_command_before_any_hunt(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (HARMLESS, replace(HARMLESS, old="no such text")))
     assert run(["mutants"]) == 1
     printed = capsys.readouterr()
@@ -166,7 +166,7 @@ def test_an_unknown_mutant_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert "'nobody' is not a mutant" in capsys.readouterr().err
 
 
-def test_the_list(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mutants_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--list", "--only", "undo-without-machine", "--json"]) == 0
     (row,) = json.loads(capsys.readouterr().out)
     assert row["mutant"] == "undo-without-machine"
@@ -176,7 +176,7 @@ def test_the_list(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
-def test_ctrl_c_ends_it_with_what_there_is(start_python: Callable[..., subprocess.Popen[str]]) -> None:
+def test_ctrl_c_reports_partial_results(start_python: Callable[..., subprocess.Popen[str]]) -> None:
     names = ["merge-with-duplicates", "last-normal-view-from-the-log"]
     process = start_python("-m", "stretto", "mutants", *(word for name in names for word in ("--only", name)), "--json")
     assert process.stdout is not None

@@ -84,7 +84,7 @@ def place(log, position):
 """
 
 
-def test_probes_tell_what_makes_a_difference() -> None:
+def test_probes_report_which_mutations_change_a_value() -> None:
     made = list(changes_in("m", PROBED))
     probes = Probes()
     module: dict[str, Any] = {"probe": probes.probe}
@@ -229,7 +229,7 @@ def test_a_sweep_without_tests_or_with_another_record(tmp_path: Path, capsys: py
 
 
 @pytest.mark.thorough
-def test_ctrl_c_ends_a_sweep_with_what_there_is(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
+def test_ctrl_c_ends_a_sweep_with_partial_results(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     slow = ENTIRE_TEST + "    import time; time.sleep(2)\n"
     tests, record = directory_with(tmp_path, slow), tmp_path / "record.jsonl"
     process = start_python("-m", "stretto", "mutants", "--sweep", "--tests", str(tests), "--record", str(record), "--json")

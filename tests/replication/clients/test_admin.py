@@ -28,7 +28,7 @@ def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int)
     return question.nonce
 
 
-def test_it_probes_all_and_asks_the_one_that_answers() -> None:
+def test_admin_client_probes_all_and_sends_to_the_replica_that_replies() -> None:
     node, port, replies = request(3)
     ((_, probe), *_) = port.sent
     assert isinstance(probe, GetNonce)
@@ -47,14 +47,14 @@ def test_it_probes_all_and_asks_the_one_that_answers() -> None:
 
 @pytest.mark.parametrize("answered", [0, 1])
 @pytest.mark.parametrize(("reason", "passed"), [("", ""), ("no", "no" + IN_DOUBT)])
-def test_a_refusal_is_in_doubt_while_another_copy_has_no_answer(answered: int, reason: str, passed: str) -> None:
+def test_a_refusal_is_in_doubt_while_another_copy_has_no_reply(answered: int, reason: str, passed: str) -> None:
     node, port, replies = request(3)
     nonces = [lead(node, port, leader) for leader in (0, 1)]
     node.on_message(answered, TransferReply(nonces[answered], 2, reason))
     assert [reply.reason for reply in replies] == [passed]
 
 
-def test_it_asks_the_members_that_there_are_by_now() -> None:
+def test_admin_client_follows_membership_changes() -> None:
     node, port, replies = request(1)
     places = tuple(("127.0.0.1", port) for port in (1, 2, 3))
     node.follow(Membership(1, b"", b"", places, (0, 0, 0), 0, 0, b""))

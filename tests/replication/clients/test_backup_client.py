@@ -99,7 +99,7 @@ def test_a_backup_begins_again_if_its_checkpoint_is_gone() -> None:
     assert backup.begun == 2
 
 
-def test_a_backup_takes_no_piece_that_was_damaged_on_its_way() -> None:
+def test_a_backup_takes_no_chunk_that_was_damaged_on_its_way() -> None:
     backup = Backup()
     wanted = backup.copy(0).state.snapshot()
     backup.stage.deliver(to=0)
@@ -113,7 +113,7 @@ def test_a_backup_takes_no_piece_that_was_damaged_on_its_way() -> None:
     assert backup.finish() == wanted
 
 
-def test_a_backup_takes_only_what_follows() -> None:
+def test_a_backup_accepts_only_the_next_chunk_or_entries() -> None:
     """Each reply comes again after all later ones, and so does what was never asked for. Nothing is lost, so no time passes."""
     backup = Backup()
     wanted = backup.copy(0).state.snapshot()

@@ -190,7 +190,7 @@ def test_calls_in_order_are_never_in_two_requests_at_a_time() -> None:
     assert [request.operations for request in caller.sent()] == [(b"3",)]
 
 
-def test_neither_are_they_if_the_client_makes_no_others() -> None:
+def test_ordered_calls_stay_in_one_request_at_a_time_without_unordered_calls() -> None:
     caller = Caller(client_sessions=3, operations_per_request=1)
     for operation in (b"1", b"2", b"3"):
         caller.client.call(operation, partial(caller.ended.__setitem__, operation), order=7)
@@ -201,7 +201,7 @@ def test_neither_are_they_if_the_client_makes_no_others() -> None:
         caller.answer(request, (b"",))
 
 
-def test_others_overtake_calls_in_order_which_keep_theirs() -> None:
+def test_unordered_calls_may_overtake_ordered_calls() -> None:
     caller = Caller(client_sessions=2, operations_per_request=1)
     caller.call(b"x", b"y")
     for request in caller.sent():
@@ -217,7 +217,7 @@ def test_others_overtake_calls_in_order_which_keep_theirs() -> None:
     assert left == [[b"a", b"d"], [b"b", b"e"], [b"c", b"f"]]
 
 
-def test_results_of_another_number_of_operations_are_no_answer() -> None:
+def test_a_reply_with_the_wrong_number_of_results_is_ignored() -> None:
     caller = Caller()
     caller.call(b"a", b"b")
     (request,) = caller.sent()

@@ -12,7 +12,7 @@ from stretto.replication.messages import GetTime, TimeReply
 from stretto.testing import RecordingPort
 
 
-def test_a_client_stamps_with_the_highest_time_that_it_is_told():
+def test_a_client_uses_the_highest_reported_time():
     """A replica whose machine was paused is behind."""
     port = ClockPort(CLIENT)
     clock = ClientClock(port, 3, None)
@@ -21,7 +21,7 @@ def test_a_client_stamps_with_the_highest_time_that_it_is_told():
     assert clock.stamp() == T
 
 
-def test_a_client_stamps_with_the_median_if_replicas_tell_only_their_wall_clocks():
+def test_a_client_stamps_with_the_median_if_replicas_report_only_their_wall_clocks():
     clock = ClientClock(ClockPort(CLIENT), 3, None)
     for replica, wall_ns in enumerate((T + HOUR, T, T - HOUR)):
         clock.take(replica, TimeReply(0, wall_ns))
@@ -45,7 +45,7 @@ def test_a_client_asks_all_new_members_for_the_time():
     assert asked(port) == [0, 1, 2, 3, 4]
 
 
-def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause():
+def test_a_client_takes_no_time_from_replies_that_came_before_or_during_a_pause():
     port = ClockPort(CLIENT)
     clock, answer = ClientClock(port, 3, None), reply(port, FRESH)
     clock.take(0, answer)
@@ -59,7 +59,7 @@ def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause(
     assert clock.stamp() == T + HOUR + MS
 
 
-def test_a_client_does_not_stamp_with_the_time_of_another_life():
+def test_a_client_does_not_stamp_with_the_time_of_another_cluster():
     port, previous, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
     clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=previous)
     clock.take(0, late)
@@ -127,7 +127,7 @@ def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answer
 
 
 @pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])
-def test_calls_wait_for_their_stamps_only_while_a_majority_answers_slowly(slow, wait_ms):
+def test_calls_wait_for_their_timestamps_only_while_a_majority_answers_slowly(slow, wait_ms):
     """The slow answers fit a time that is 0.8 s ahead of that of the prompt ones."""
     port = ClockPort(CLIENT, replicas=3)
     clock = ClientClock(port, 3, None)
@@ -154,7 +154,7 @@ def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_tr
 
 
 @pytest.mark.parametrize(("round_trip_ms", "waits"), [(200, False), (2_000, True)])
-def test_calls_wait_for_what_a_slow_answer_of_the_leader_has_cost_a_follower(round_trip_ms, waits):
+def test_calls_wait_for_what_a_slow_reply_of_the_leader_has_cost_a_follower(round_trip_ms, waits):
     port, follower = clock_of(1)
     for _ in range(2):
         answer = reply(port, KEPT)

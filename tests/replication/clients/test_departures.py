@@ -70,18 +70,18 @@ def test_a_call_did_not_happen_if_nothing_left_since_it_was_made() -> None:
 
 
 @pytest.mark.parametrize("up", [{0}, range(4, TICKS), range(TICKS + 1)])
-def test_it_may_have_happened_if_any_of_its_transmissions_left(up: Iterable[int]) -> None:
+def test_a_call_may_have_happened_if_any_transmission_left(up: Iterable[int]) -> None:
     assert ends_of(up, {b"a": TICKS}) == {b"a": UNKNOWN}
 
 
-def test_it_may_happen_yet_if_it_ends_before_the_host_has_passed_it_on():
+def test_a_call_may_still_happen_if_the_host_has_queued_it():
     assert ends_of((), {b"a": 1}) == {b"a": UNKNOWN}
 
 
-def test_it_may_happen_yet_if_its_request_goes_on_for_another_call() -> None:
+def test_a_call_may_still_happen_if_its_request_continues_for_another_call() -> None:
     assert ends_of((), {b"a": 10, b"b": TICKS}) == {b"a": UNKNOWN, b"b": NOT_SENT}
 
 
-def test_it_may_have_happened_if_the_host_does_not_know(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_may_have_happened_if_the_host_does_not_count_departures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LinkPort, "departures", None)
     assert ends_of((), {b"a": TICKS}) == {b"a": UNKNOWN}

@@ -62,7 +62,7 @@ class Reader:
 
 
 @pytest.mark.parametrize(("known", "lives"), [(0, [7]), (8, [])])
-def test_a_client_that_knows_no_life_learns_it_from_a_complete_query(known, lives):
+def test_a_client_learns_the_cluster_tag_from_a_completed_query(known, lives):
     reader = Reader()
     (query,) = reader.read(b"")
     reader.queries.life = known
@@ -164,7 +164,7 @@ def test_large_results_make_small_queries() -> None:
     assert [len(query.operations) for query in reader.read(*[b"x"] * 6)] == [2, 2, 2]
 
 
-def test_after_a_disagreement_what_waits_becomes_operations_too() -> None:
+def test_waiting_queries_become_operations_after_a_disagreement() -> None:
     reader = Reader(client_sessions=1)
     (query,) = reader.read(b"a")
     assert reader.read(b"b") == []
@@ -194,7 +194,7 @@ def test_when_the_members_change_queries_become_operations_and_later_ones_are_an
     assert reader.results == [b"1"]
 
 
-def test_answers_to_a_former_client_of_the_address_are_not_taken() -> None:
+def test_replies_to_a_previous_client_of_the_address_are_not_taken() -> None:
     """That client ended while the replicas were paused, and the kernel gave its port to this one."""
     (previous,) = Reader().read(b"get a")
     reader = Reader(began_ns=MS)

@@ -25,7 +25,7 @@ def answer(name, view, session, number=0, summary=b""):
     ("view", "sources", "is_sent"),
     [(1, [], True), (0, [1], True), (1, [2], True), (1, [0, 2], True), (1, [1], False), (1, [2, 1], False), (4, [1], False)],
 )
-def test_an_announcement_brings_again_what_its_leader_has_not_answered_in_its_view(name, view, sources, is_sent):
+def test_an_announcement_retransmits_requests_that_its_leader_has_not_answered(name, view, sources, is_sent):
     """Replica 1 announces view 1. Before that, the `sources` have answered in `view`, each with another log."""
     caller = with_session(name)
     request = caller.call()
@@ -49,7 +49,7 @@ def test_the_latest_view_says_whether_requests_go_to_the_leader_alone(announceme
     assert [destination for destination, _ in caller.port.sent] == destinations
 
 
-def test_a_former_leader_cannot_ask_for_all_requests_after_another_has_announced_itself():
+def test_a_previous_leader_cannot_ask_for_all_requests_after_another_has_announced_itself():
     caller = with_session("adaptive")
     caller.hear(1, answer("adaptive", 1, ANNOUNCEMENT))
     caller.hear(0, AdaptiveReply(0, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True))

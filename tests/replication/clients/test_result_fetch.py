@@ -41,7 +41,7 @@ def test_a_result_that_comes_twice_ends_its_call_once() -> None:
     assert client.results == [bytes(2_000)]
 
 
-def test_what_waits_for_room_is_not_asked_for_before_there_is_any_nor_when_nobody_wants_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_queued_fetch_waits_for_window_space_and_is_dropped_if_unwanted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.clients.result_fetch._WINDOW_BYTES", 5_000)
     client = Fetching()
     first = client.fetch(4_000)
@@ -84,7 +84,7 @@ def test_a_replica_that_is_no_member_any_more_is_not_asked() -> None:
     assert replica < 3
 
 
-def test_small_results_are_asked_for_together_and_others_when_there_is_room_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_results_are_fetched_together_and_others_when_the_window_opens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.clients.result_fetch._WINDOW_BYTES", 5_000)
     client = Fetching()
     first, second, third = (client.fetch(size) for size in (2_000, 2_500, 3_000))

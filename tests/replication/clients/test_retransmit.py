@@ -109,7 +109,7 @@ def test_a_loss_costs_the_shortest_time_however_many_there_are() -> None:
 
 
 @pytest.mark.parametrize("round_trip", [7, 30, 100])
-def test_requests_are_not_sent_twice_for_long_though_answers_take_long(round_trip: int) -> None:
+def test_requests_are_not_sent_twice_for_long_though_replies_take_long(round_trip: int) -> None:
     """Copies would make a long queue longer.
 
     Not so for round trips up to a quarter longer than the client waits: it cannot tell then that
@@ -121,7 +121,7 @@ def test_requests_are_not_sent_twice_for_long_though_answers_take_long(round_tri
     assert sent[6:] == [1] * 14
 
 
-def test_a_loss_is_made_good_soon_once_answers_come_soon_again() -> None:
+def test_the_rto_shrinks_when_replies_are_fast_again() -> None:
     cluster = Distant()
     cluster.round_trip = 100
     for number in range(10):
@@ -145,7 +145,7 @@ def test_a_cluster_that_is_silent_is_asked_more_and_more_rarely() -> None:
     assert cluster.client.retransmissions == len(copies) - 1
 
 
-def test_requests_that_are_lost_together_say_only_once_that_answers_take_long() -> None:
+def test_requests_lost_together_double_the_rto_once() -> None:
     cluster = with_sessions(8)
     cluster.lose = lambda operation, copy: copy < 2
     cluster.call(*(b"lost %d" % number for number in range(8)))
@@ -155,7 +155,7 @@ def test_requests_that_are_lost_together_say_only_once_that_answers_take_long() 
     assert cluster.call_and_wait(b"lost") == [0, 2 * SHORTEST]
 
 
-def test_one_request_without_an_answer_says_nothing_while_others_have_theirs() -> None:
+def test_one_lost_request_does_not_raise_the_rto_while_others_succeed() -> None:
     cluster = Distant(client_sessions=16)
     cluster.lose = lambda operation, copy: operation == b"never" or first(operation, copy)
     cluster.call(b"never")
@@ -168,7 +168,7 @@ def test_one_request_without_an_answer_says_nothing_while_others_have_theirs() -
     assert {cluster.copies[b"lost %d" % number][1] - cluster.copies[b"lost %d" % number][0] for number in range(50)} == {SHORTEST}
 
 
-def test_what_was_lost_is_sent_again_as_soon_as_the_network_takes_it() -> None:
+def test_lost_requests_are_retransmitted_as_soon_as_the_network_recovers() -> None:
     """Not what has just been sent for the first time: it is under way. The reply that comes then is none to an earlier copy."""
     cluster = with_sessions(2)
     cluster.lose = lambda operation, copy: True

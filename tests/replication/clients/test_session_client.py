@@ -140,7 +140,7 @@ def test_only_replicas_are_believed(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_an_answer_to_an_earlier_call_ends_no_later_one(name: str) -> None:
+def test_a_reply_to_an_earlier_call_ends_no_later_one(name: str) -> None:
     caller = with_session(name)
     earlier = caller.last
     request = caller.call()
@@ -207,7 +207,7 @@ def test_a_client_stays_with_its_sequencer_if_there_is_none_with_that_number() -
 
 
 @pytest.mark.parametrize("name", ["adaptive", "nopaxos", "multipaxos"])
-def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: str) -> None:
+def test_routing_is_reset_when_the_cluster_is_recreated(name: str) -> None:
     """In the old cluster, r1 led view 4, and used the second sequencer. In the new one, r0 leads view 0 with the first."""
     caller = with_session(name)
 
@@ -228,7 +228,7 @@ def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: st
 
 
 @pytest.mark.parametrize("is_doubted", [False, True])
-def test_a_session_that_a_minority_says_is_of_another_life_is_given_up_with_its_call(is_doubted: bool) -> None:
+def test_a_session_that_a_minority_says_is_of_another_cluster_is_given_up_with_its_call(is_doubted: bool) -> None:
     """The other replicas may be down, or unreachable from clients. Every later call would time out too."""
     caller = with_session("adaptive")
     (request,) = caller.begin(b"", timeout_ns=10 * MS)
@@ -251,7 +251,7 @@ def test_a_session_is_opened_as_long_as_a_call_waits_for_it() -> None:
     assert caller.call().session == 0
 
 
-def test_a_request_is_sent_again_before_its_call_ends_however_slow_the_answers_were() -> None:
+def test_a_request_is_sent_again_before_its_call_ends_however_slow_the_replies_were() -> None:
     caller = Caller("adaptive", Timeouts(request_timeout_ms=500))
     for _ in range(10):
         caller.client._pacing.rto.double()
@@ -282,7 +282,7 @@ def test_a_call_leaves_in_an_idle_session_though_another_is_being_opened(reads: 
 
 
 @pytest.mark.parametrize(("order", "leader_only", "kind"), [(0, False, Query), (7, False, Request), (0, True, Request)])
-def test_which_reads_need_a_place_in_the_log(order: int, leader_only: bool, kind: type[Message]) -> None:
+def test_which_reads_need_a_log_entry(order: int, leader_only: bool, kind: type[Message]) -> None:
     """One in order has to see what those before it have done. While clients send to the leader alone, followers lag: no query completes."""
     caller = with_session("adaptive")
     request = caller.call()
@@ -312,9 +312,7 @@ DIFFER = ". The replicas' results differ: this operation, or one before it, depe
         ([b"1", b"2"], False, RequestTimeout, f"no quorum of replicas answered in time; {UNKNOWN}{DIFFER}"),
     ],
 )
-def test_what_is_said_of_a_call_that_ends_without_a_result(
-    results: list[bytes], is_of_other_cluster: bool, kind: type[Exception], text: str
-) -> None:
+def test_error_texts_of_calls_without_a_result(results: list[bytes], is_of_other_cluster: bool, kind: type[Exception], text: str) -> None:
     caller = with_session("adaptive")
     request = caller.call()
     for replica, result in enumerate(results):
@@ -325,7 +323,7 @@ def test_what_is_said_of_a_call_that_ends_without_a_result(
     assert [(type(error), str(error)) for error in caller.ended] == [(kind, text)]
 
 
-def test_an_answer_that_is_final_and_would_complete_a_quorum_ends_the_call_once() -> None:
+def test_a_reply_that_is_final_and_would_complete_a_quorum_ends_the_call_once() -> None:
     caller = with_session("adaptive")
     request = caller.call()
     for replica, level in ((0, 0), (1, COMMITTED), (2, 0)):
@@ -355,7 +353,7 @@ def test_a_result_of_the_size_of_a_reference_is_a_result() -> None:
 # Other members
 
 
-def test_what_was_not_answered_is_asked_of_other_members_at_once() -> None:
+def test_unanswered_requests_go_to_new_members_at_once() -> None:
     caller = with_session("adaptive")
     result = reference_to(bytes(5_000), changed=True)
     caller.answer(caller.call(), (result,))
@@ -368,7 +366,7 @@ def test_what_was_not_answered_is_asked_of_other_members_at_once() -> None:
     assert cast(Request, sent[2]).session == 0, "a query is made an operation, which needs another session"
 
 
-def test_what_the_former_members_have_answered_counts_no_more() -> None:
+def test_replies_of_previous_members_no_longer_count() -> None:
     """They were in view 7. In the next epoch, views start over."""
     caller = with_session("adaptive")
     request = caller.call()
@@ -387,7 +385,7 @@ def test_what_the_former_members_have_answered_counts_no_more() -> None:
 
 
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
-def test_who_leads_is_learnt_anew_from_other_members(name: str) -> None:
+def test_the_leader_is_rediscovered_after_a_membership_change(name: str) -> None:
     """r1 led view 4 of the previous epoch; r0 leads view 0 of this one."""
     caller = with_session(name)
     for view in (4, 0):

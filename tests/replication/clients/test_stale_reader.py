@@ -42,7 +42,7 @@ class Program:
         return [request for _, request in self.port.take_sent()]
 
 
-def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> None:
+def test_a_read_is_retransmitted_until_a_reply_or_a_timeout() -> None:
     program = Program()
     slow, lost = program.read(b"slow", 1_000), program.read(b"lost", 70)
     assert program.wait() == [slow, lost]
@@ -54,7 +54,7 @@ def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> Non
     assert program.port.timers == {}
 
 
-def test_only_the_answer_of_the_observer_counts() -> None:
+def test_only_the_reply_of_the_observer_counts() -> None:
     program = Program()
     request = program.read(b"", 1_000)
     program.reader.on_message(1, StaleReply(request.number, 9, 0, b""))
@@ -63,7 +63,7 @@ def test_only_the_answer_of_the_observer_counts() -> None:
     assert program.wait() == [request]
 
 
-def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
+def test_all_waiting_reads_fail_when_the_observer_is_switched() -> None:
     program = Program()
     program.read(b"first", 1_000)
     program.read(b"second", 1_000)
@@ -76,7 +76,7 @@ def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
 
 
 @pytest.mark.parametrize("clock", ["boot_ns", "wall_ns"], ids=["sleep", "pause"])
-def test_an_answer_ages_while_the_readers_machine_stands_still(monkeypatch, clock):
+def test_a_reply_ages_while_the_readers_machine_stands_still(monkeypatch, clock):
     program, replies = Program(), []
     program.reader.read(b"", 0, 10**9, replies.append)
     monkeypatch.setattr(RecordingPort, clock, 3 * 10**9)

@@ -62,7 +62,7 @@ class Subscription:
         return self.look()
 
 
-def test_it_has_begun_with_the_first_answer_that_has_what_it_wants() -> None:
+def test_a_subscription_begins_with_the_first_usable_reply() -> None:
     subscription = Subscription(3)
     begun = list[int]()
     for last in (None, 6, 6):
@@ -72,7 +72,7 @@ def test_it_has_begun_with_the_first_answer_that_has_what_it_wants() -> None:
     assert begun == [0, 1, 1]
 
 
-def test_it_takes_each_event_once() -> None:
+def test_each_event_is_delivered_once() -> None:
     """A reply may come twice while nobody takes more, and that to an earlier request after the last one."""
     subscription = Subscription(1)
     subscription.takes = False
@@ -89,7 +89,7 @@ def test_it_takes_each_event_once() -> None:
     assert subscription.heard == [7, 9]
 
 
-def test_it_stays_with_a_replica_that_answers() -> None:
+def test_a_subscriber_stays_with_a_responsive_replica() -> None:
     subscription = Subscription(3)
     first = subscription.source
     for _ in range(5):
@@ -101,7 +101,7 @@ def test_it_stays_with_a_replica_that_answers() -> None:
 
 
 @pytest.mark.parametrize("request_timeout_ms", [400, 5_000])
-def test_it_has_missed_events_only_if_no_replica_has_them(request_timeout_ms: int) -> None:
+def test_events_are_missed_only_if_no_replica_has_them(request_timeout_ms: int) -> None:
     """One has forgotten them, one is down, and the third has them."""
     subscription = Subscription(3, request_timeout_ms)
     subscription.answer(None)
@@ -112,7 +112,7 @@ def test_it_has_missed_events_only_if_no_replica_has_them(request_timeout_ms: in
 
 
 @pytest.mark.parametrize("has_others", [False, True])
-def test_it_asks_no_more_when_it_has_ended(has_others: bool) -> None:
+def test_an_ended_subscription_sends_no_requests(has_others: bool) -> None:
     """If the only replica that answers has forgotten the events, they are missed. That it had forgotten earlier ones says nothing."""
     subscription = Subscription(3)
     subscription.answer(None)
@@ -125,14 +125,14 @@ def test_it_asks_no_more_when_it_has_ended(has_others: bool) -> None:
     assert subscription.ends == [ClusterUnavailable if has_others else EventsMissed]
 
 
-def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
+def test_replies_to_a_previous_subscriber_of_the_address_are_not_taken() -> None:
     previous, subscription = Subscription(1), Subscription(1, began_ns=1_000_000)
     subscription.answer(9, 9, number=previous.number)
     subscription.answer(7, 7)
     assert subscription.heard == [7]
 
 
-def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
+def test_events_arrive_although_the_source_is_partitioned() -> None:
     """That replica still takes itself for the leader, and has no new events. Of the others, one is down."""
     subscription = Subscription(5)
     node, port, cut_off = subscription.node, subscription.port, subscription.source
@@ -183,7 +183,7 @@ def test_an_interrupted_delivery_ends_the_subscription():
 
 
 @pytest.mark.parametrize(("last", "ends"), [(5, [EventsMissed]), (9, [])])
-def test_it_leaves_a_cut_off_replica_when_the_others_have_dropped_what_follows(last, ends):
+def test_a_subscriber_leaves_a_partitioned_replica_when_others_have_dropped_the_next_events(last, ends):
     """Replica 0 believes that it leads, and has committed up to `last`. The others keep only the events after position 8."""
     subscription = Subscription(3)
     port, node = subscription.port, subscription.node

@@ -100,7 +100,7 @@ def test_a_minority_of_clocks_that_were_never_set_does_not_count_while_others_ar
     assert samples.offset_ns == median
 
 
-def test_a_clock_that_was_set_is_noticed_by_the_next_answer() -> None:
+def test_a_clock_that_was_set_is_noticed_by_the_next_reply() -> None:
     """Also if that is less exact: no error of it explains the difference."""
     samples = ClockSamples(1)
     samples.add(0, 0, T, 200)
@@ -176,7 +176,7 @@ def test_the_first_time_waits_for_the_clock_that_outvotes_a_wrong_one() -> None:
     assert clock.keeper.offset_ns == T
 
 
-def test_a_slow_answer_counts_only_if_the_next_one_is_slow_too() -> None:
+def test_a_slow_reply_counts_only_if_the_next_one_is_slow_too() -> None:
     reading = Reading()
     assert not reading.take(TimeReply(0, T), 900 * MS), "it may have waited while the process stood still"
     assert not reading.take(TimeReply(20 * MS, T + 20 * MS), 900 * MS), "and so may this one"
@@ -237,7 +237,7 @@ def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
     assert clock.stamps.allows(T + 2_000 * MS)
 
 
-def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_heard_the_others() -> None:
+def test_a_replica_that_has_just_started_allows_no_timestamp_until_it_has_heard_the_others() -> None:
     port, clock = clock_of()
     assert not clock.stamps.allows(T), "a merge could put it behind the first lease of a new cluster"
     clock.state.append(Request(CLIENT, OPEN_SESSION, 1, T - HOUR, 0, ()))
@@ -381,7 +381,7 @@ def test_a_client_that_reaches_only_a_replica_whose_clock_is_wrong_stamps_with_t
     assert all(clock.stamps.allows(stamp) for stamp in stamps)
 
 
-def test_no_answer_makes_a_stamp_that_cannot_be_sent() -> None:
+def test_no_reply_makes_a_timestamp_that_cannot_be_sent() -> None:
     """The greatest wall clock that a message can carry, from all replicas."""
     decode = msgspec.msgpack.Decoder(TimeReply).decode
     for wrong in (-1, 1 << 62, (1 << 64) - 1):
@@ -433,7 +433,7 @@ def test_a_client_forgets_the_delays_by_clocks_that_have_been_set() -> None:
     assert ahead_ns(second, MS) == MS
 
 
-def test_a_sequencer_tells_the_time_if_it_has_a_clock() -> None:
+def test_a_sequencer_reports_the_time_if_it_has_a_clock() -> None:
     for port, wall_ns in ((ClockPort(3), T), (RecordingPort(3), 0)):
         Sequencer(port, CONFIG, 0).on_message(CLIENT, GetTime(5))
         assert port.take_sent() == [(CLIENT, TimeReply(5, wall_ns))]
@@ -465,7 +465,7 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
 
 @pytest.mark.parametrize("reported_n", [1, 3])
 @pytest.mark.parametrize("reads", [False, True])
-def test_the_number_of_members_holds_for_one_life(reported_n, reads):
+def test_the_member_count_holds_for_one_cluster_id(reported_n, reads):
     """A restored cluster has reached the epoch that the client knows from the previous cluster."""
     config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
     port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
@@ -487,7 +487,7 @@ def test_the_number_of_members_holds_for_one_life(reported_n, reads):
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
-def test_no_quorum_counts_in_a_life_whose_number_of_members_is_not_known(is_confirmed):
+def test_no_quorum_counts_while_the_member_count_of_a_cluster_is_unknown(is_confirmed):
     """The client still has a time, because its machine was paused or the word of the members came late."""
     config, life = ClusterConfig(CONFIG.replicas[:1]), b"present life...."
     port, outcomes = ClockPort(CLIENT, replicas=1), []
@@ -502,7 +502,7 @@ def test_no_quorum_counts_in_a_life_whose_number_of_members_is_not_known(is_conf
     assert outcomes == [b"done"] * is_confirmed
 
 
-def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():
+def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_replies():
     port, clock = clock_of(error_ns=1 << 62)
     hear(clock, port, 0, 0)
     port.take_sent()

@@ -52,7 +52,7 @@ def test_a_follower_takes_only_a_time_that_its_leader_keeps(source, quality):
     assert clock.metrics()["time_age_s"] == 0
 
 
-def test_a_follower_takes_no_time_from_an_answer_that_may_have_waited():
+def test_a_follower_takes_no_time_from_a_reply_that_may_have_waited():
     port, clock = clock_of(1)
     late = reply(port, KEPT)
     port.advance(INTERVAL_NS)
@@ -60,7 +60,7 @@ def test_a_follower_takes_no_time_from_an_answer_that_may_have_waited():
     assert clock.keeper.offset_ns is None
 
 
-def test_a_follower_follows_the_leaders_time_unless_that_has_stood_still():
+def test_a_follower_follows_the_leaders_time_unless_that_has_was_paused():
     port, clock = clock_of(1)
     offsets_ns = []
     for ahead_ms in (0, 50, -200, -451):
@@ -98,7 +98,7 @@ def test_an_origin_lasts_while_one_leader_keeps_the_time():
     assert 77 < origins[0] == origins[1]
 
 
-def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a_stamp():
+def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a_timestamp():
     """The log with which its view starts is not committed yet."""
     port, clock = clock_of()
     clock.state.append(Request(CLIENT, 1, 1, T + HOUR, 0, ()))
@@ -213,7 +213,7 @@ def test_a_follower_asks_in_return_only_the_leader_and_only_while_it_lacks_the_t
 
 
 @pytest.mark.parametrize(("index", "age_ns", "asks"), [(1, 0, False), (1, FRESH_NS + 1, True), (0, 0, True)])
-def test_a_view_begins_with_a_question_of_the_leader_and_of_followers_that_lack_the_time(index, age_ns, asks):
+def test_a_view_begins_with_a_request_of_the_leader_and_of_followers_that_lack_the_time(index, age_ns, asks):
     port, clock = clock_of(index)
     clock.on_time_reply(1 - index, reply(port, KEPT))
     port.advance(age_ns)
@@ -233,7 +233,7 @@ def test_a_replica_without_the_time_asks_often_again_when_it_is_needed(need):
     assert port.timers["clock"] - port.now_ns <= 20 * MS
 
 
-def test_a_client_gets_one_more_answer_as_soon_as_the_replica_has_the_time():
+def test_a_client_gets_one_more_reply_as_soon_as_the_replica_has_the_time():
     port, clock = clock_of(1)
     clock.on_get_time(CLIENT, GetTime(0))
     replies = [told(port)]
@@ -252,7 +252,7 @@ def test_clients_make_a_replica_without_the_time_ask_for_it_once_in_an_interval(
     assert asked(port) == [0, 2]
 
 
-def test_a_replica_without_a_wall_clock_tells_no_time():
+def test_a_replica_without_a_wall_clock_reports_no_time():
     port = RecordingPort()
     shared = Shared(port, CONFIG, Group(port, CONFIG, 0), ReplicatedState(NullMachine(), 1, 1), PendingRequests(0, ignore_event))
     ClusterClock(shared).on_get_time(CLIENT, GetTime(0))
@@ -287,7 +287,7 @@ def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
     assert reliable_s(lease_s) * (1 + 1 / STEERING) * (1 + drift) + errors_s < lease_s
 
 
-def test_a_leader_saves_no_steering_for_after_its_answer():
+def test_a_leader_saves_no_steering_for_after_its_reply():
     port, clock = clock_of(0)
     hear(clock, port, 0, 0)
     for peer in (1, 2):
@@ -299,7 +299,7 @@ def test_a_leader_saves_no_steering_for_after_its_answer():
     assert answer.cluster_ns == clock.stamp() == port.wall_ns + 145 * MS
 
 
-def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted_stamp():
+def test_a_previous_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted_timestamp():
     _, clock = clock_of(0)
     clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
     clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7), view=clock.group.view))
@@ -307,7 +307,7 @@ def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted
     assert clock.keeper.offset_ns is None
 
 
-def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
+def test_a_previous_leader_draws_no_origin_in_the_era_of_its_successor():
     """It could be higher than the successor's, and bring back a time that nobody has used."""
     port, clock = clock_of(0)
     for _ in range(8):
@@ -371,7 +371,7 @@ def test_a_follower_gives_a_new_origin_to_clients_only_when_a_majority_has_it():
     assert qualities == [STALE, FRESH]
 
 
-def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
+def test_a_new_leader_does_not_adopt_the_lead_of_a_timestamp():
     """The next timestamp could be ahead of that again, and changes of leader would add the leads up."""
     port, clock = clock_of()
     commit(clock, T + LEAD_NS)
@@ -418,7 +418,7 @@ def test_a_leader_goes_on_with_a_stale_time_in_its_view_only_if_all_have_its_ori
     assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns) is KEPT, clock.shared.wish is None) == (T + HOUR, goes_on, goes_on)
 
 
-def test_a_leader_counts_what_it_has_steered_since_an_answer():
+def test_a_leader_counts_what_it_has_steered_since_a_reply():
     """The follower had missed 2.9 s of steering and drift, and the leader steers on for as long."""
     port, clock = clock_of(error_ns=-HOUR)
 
@@ -470,7 +470,7 @@ def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
     assert not clock.keeper.is_shared(port.now_ns)
 
 
-def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_former_view():
+def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_previous_view():
     """The others may still take a new origin from the previous leader, and make a majority for it that this one does not hear of."""
     port, clock = clock_of(1)
     clock.group.view = clock.group.last_normal_view = 1
@@ -480,7 +480,7 @@ def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_form
     assert clock.keeper.offset_ns == T
 
 
-def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_former_leader_fresh():
+def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_previous_leader_fresh():
     """Its successor would take that for a follower's, and steer away from it."""
     port, clock = clock_of()
     clock.on_time_reply(1, replace(reply(port, FRESH), view=0))
@@ -542,7 +542,7 @@ def test_a_time_is_not_shared_with_a_replica_that_is_far_behind(behind_ms, is_sh
     assert clock.keeper.is_shared(port.now_ns) == is_shared
 
 
-def test_a_follower_takes_no_answer_to_a_question_from_before_a_pause():
+def test_a_follower_takes_no_reply_to_a_request_from_before_a_pause():
     port, clock = clock_of(1)
     answer = reply(port, KEPT)
     port.advance(MS)

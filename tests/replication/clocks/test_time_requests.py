@@ -25,7 +25,7 @@ def due_in_ns(port):
     return port.timers["clock"] - port.now_ns
 
 
-def test_a_replica_that_is_asked_after_a_pause_tells_no_time_and_asks_often():
+def test_a_replica_that_is_asked_after_a_pause_reports_no_time_and_asks_often():
     port, clock = settled_follower()
     port.error_ns = HOUR
     clock.on_get_time(CLIENT, GetTime(0))
@@ -43,7 +43,7 @@ def test_a_pause_between_two_epochs_is_noticed():
     assert clock.keeper.quality(port.now_ns) is STALE
 
 
-def test_a_time_from_a_slow_answer_keeps_its_slack_in_the_next_epoch():
+def test_a_time_from_a_slow_reply_keeps_its_slack_in_the_next_epoch():
     port, previous = clock_of(1)
     for _ in range(2):
         slow = reply(port, KEPT)
@@ -75,7 +75,7 @@ def test_a_leader_that_needs_the_time_asks_at_once(need):
 
 
 @pytest.mark.parametrize(("silence_ns", "asks_soon"), [(2_500 * MS, False), (FRESH_NS + 1, True)])
-def test_the_first_answer_after_a_silence_hastens_the_questions_only_if_the_time_is_stale(silence_ns, asks_soon):
+def test_the_first_reply_after_a_silence_hastens_the_requests_only_if_the_time_is_stale(silence_ns, asks_soon):
     port, clock = settled_follower()
     port.advance(silence_ns)
     clock.on_timer()

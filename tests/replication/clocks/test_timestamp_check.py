@@ -51,7 +51,7 @@ def test_a_refused_request_is_kept_until_the_time_of_the_view_is_known():
 
 
 @pytest.mark.parametrize(("index", "lead_ns"), [(1, LEAD_NS), (2, 0)], ids=["follower", "leader"])
-def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
+def test_the_logs_time_limits_timestamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
     port, clock = clock_of(index)
     clock.on_time_reply(0, reply(port, KEPT))
     commit(clock, T - HOUR)
@@ -84,7 +84,7 @@ def test_a_large_clock_skew_does_not_widen_the_lead_of_timestamps():
 
 
 @pytest.mark.parametrize(("logged_ns", "allowed"), [(0, []), (T - HOUR, [T - HOUR])])
-def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(logged_ns, allowed):
+def test_a_replica_without_a_time_judges_timestamps_by_its_log_whatever_it_hears(logged_ns, allowed):
     port, clock = clock_of(1)
     commit(clock, logged_ns)
     clock.on_time_reply(2, reply(port, FRESH))
@@ -93,7 +93,7 @@ def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(log
 
 
 @pytest.mark.parametrize("n", [3, 5], ids=["shared", "never shared"])
-def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_behind(n):
+def test_a_replica_that_was_away_allows_no_timestamp_that_the_others_may_have_left_behind(n):
     port, clock = clock_of(1, n=n)
     clock.on_time_reply(0, reply(port, KEPT))
     port.advance(FRESH_NS + 100_000 * MS)
@@ -101,7 +101,7 @@ def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_b
     assert clock.stamps.allows(T + port.now_ns - 10_000 * MS)
 
 
-def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
+def test_a_leader_judges_no_timestamp_by_a_time_that_only_it_has():
     """A client of an earlier release needs nobody to tell it a time that is too high: its own clock may have drifted."""
     port, clock = clock_of()
     clock.on_time_reply(1, reply(port, FRESH))
@@ -131,7 +131,7 @@ def test_a_follower_allows_one_lead_over_its_log_until_it_gets_the_time_again():
     assert clock.stamps.allows(T - HOUR + 2 * LEAD_NS)
 
 
-def test_a_limit_is_checked_anew_when_the_time_has_gone_back():
+def test_a_limit_is_checked_again_when_the_time_has_gone_back():
     port, clock = clock_of(1)
     clock.on_time_reply(0, replace(reply(port, KEPT), era=(0, 0, 0, 7)))
     assert clock.stamps.allows(T)

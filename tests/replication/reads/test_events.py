@@ -57,7 +57,7 @@ class Log:
         return [(position, number, msgspec.msgpack.decode(value)["what"]) for position, made in self.told for number, _, value in made]
 
 
-def test_what_is_rolled_back_is_not_told() -> None:
+def test_rolled_back_events_are_not_delivered() -> None:
     log = Log()
     log.order("tea")
     log.order("milk", "sugar")
@@ -81,7 +81,7 @@ class NewShop(Shop):
         self.order("new shelves", 2)
 
 
-def test_a_program_that_takes_no_news_need_not_keep_events():
+def test_a_program_that_takes_no_commit_batches_need_not_keep_events():
     log = Log()
     log.state.keeps_events = False
     log.order("tea")
@@ -89,7 +89,7 @@ def test_a_program_that_takes_no_news_need_not_keep_events():
     assert (log.state.events, log.heard()) == ([], [])
 
 
-def test_what_an_upgrade_publishes_is_told_at_its_place() -> None:
+def test_events_of_an_upgrade_are_delivered_at_its_position() -> None:
     """Once, it was told with the next operation, or not at all if that was rolled back."""
     log = Log(NewShop)
     log.state.append(Request(0, CONFIGURATION, 1, 0, 0, (msgspec.msgpack.encode(Configuration(2, 10)),)))
@@ -141,7 +141,7 @@ def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
 
 
 @pytest.mark.parametrize("known", [b"", b"former"])
-def test_a_subscription_ends_if_the_cluster_is_started_anew(known: bytes) -> None:
+def test_a_subscription_ends_if_the_cluster_is_recreated(known: bytes) -> None:
     """Positions of another cluster say nothing. A subscriber may know its cluster ID from its last event, or from an earlier reply."""
     config = ClusterConfig((Member("127.0.0.1", 1),))
     port = RecordingPort(CLIENT)
@@ -193,7 +193,7 @@ class Teller(Log):
         return reply
 
 
-def test_who_waits_for_a_rare_event_misses_nothing_by_all_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_rare_topic_misses_no_event_among_busy_topics(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
     log = Teller()
     after = 1
@@ -208,7 +208,7 @@ def test_who_waits_for_a_rare_event_misses_nothing_by_all_the_others(monkeypatch
     assert log.events.start > 1
 
 
-def test_more_events_at_once_than_are_kept_are_told_or_said_to_be_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_burst_beyond_the_history_is_delivered_or_reported_as_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
     monkeypatch.setattr("stretto.replication.reads.events._MESSAGE_BYTES", 500)
     log = Teller()
@@ -222,7 +222,7 @@ def test_more_events_at_once_than_are_kept_are_told_or_said_to_be_missed(monkeyp
     assert log.ask(reply.last).last is None
 
 
-def test_as_many_events_are_kept_as_have_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_event_history_fills_its_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who asks for the first of them gets all, and who asks for the one before it is told that it is gone."""
     monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
     log = Teller()
@@ -238,7 +238,7 @@ def test_as_many_events_are_kept_as_have_room(monkeypatch: pytest.MonkeyPatch) -
     assert (events.start, events.history) == (102, [])
 
 
-def test_who_asks_in_the_next_epoch_misses_nothing_of_the_last() -> None:
+def test_subscribing_in_the_next_epoch_misses_no_event_of_the_previous_one() -> None:
     log = Teller()
     log.order("tea")
     log.commit(2)
@@ -250,7 +250,7 @@ def test_who_asks_in_the_next_epoch_misses_nothing_of_the_last() -> None:
     assert [position for position, _ in log.ask(1).events] == [2, 3]
 
 
-def test_what_somebody_waits_for_is_hastened_after_the_first_event() -> None:
+def test_a_waiting_subscriber_hastens_the_commit_after_the_first_event() -> None:
     """Those that follow do not put it off."""
     log = Teller()
     log.order("tea")
@@ -264,7 +264,7 @@ def test_what_somebody_waits_for_is_hastened_after_the_first_event() -> None:
     assert log.port.timers == due
 
 
-def test_a_subscriber_that_stood_still_asks_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_subscriber_that_was_paused_asks_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its process did not run for a minute, in which it could hear nobody."""
     config = ClusterConfig((Member("127.0.0.1", 1),), timeouts=Timeouts(request_timeout_ms=1_000))
     port = RecordingPort(CLIENT)
@@ -279,7 +279,7 @@ def test_a_subscriber_that_stood_still_asks_again(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "nopaxos"])
-def test_what_somebody_waits_for_is_committed_soon(name: str) -> None:
+def test_awaited_events_are_committed_soon(name: str) -> None:
     """The leader hastens it; nobody else does, nor a leader that has left its view."""
     stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
     client = stage.client()
@@ -310,7 +310,7 @@ def test_what_somebody_waits_for_is_committed_soon(name: str) -> None:
 
 
 @pytest.mark.parametrize("count", [2, 20, 200])
-def test_what_came_as_a_checkpoint_has_no_events(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_installed_checkpoint_has_no_events(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever asks for earlier ones is told that it has missed some, however many there have been since."""
     monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
     log = Teller()
@@ -327,7 +327,7 @@ def test_what_came_as_a_checkpoint_has_no_events(count: int, monkeypatch: pytest
     assert log.ask(log.events.start).events
 
 
-def test_who_waits_where_a_checkpoint_arrives_is_sent_elsewhere() -> None:
+def test_installing_a_checkpoint_redirects_waiting_subscribers() -> None:
     """Else the next event would be told as if there had been none before it."""
     log = Teller()
     log.ask(1)
@@ -336,7 +336,7 @@ def test_who_waits_where_a_checkpoint_arrives_is_sent_elsewhere() -> None:
     assert not log.events.subscribers
 
 
-def test_who_waits_beyond_a_checkpoint_gets_the_events_that_are_committed_with_its_arrival():
+def test_a_subscriber_beyond_a_checkpoint_gets_the_events_committed_with_it():
     """The replica ends a repair, and at once takes over the entries that it has kept meanwhile."""
     ahead, behind = Log(), Teller()
     ahead.order("tea")
@@ -377,7 +377,7 @@ def test_a_subscriber_asks_for_more_when_it_is_told_to() -> None:
     assert ends == []
 
 
-def test_a_subscriber_asks_the_leader_who_knows_first_what_is_committed() -> None:
+def test_a_subscriber_prefers_the_leader() -> None:
     subscriber, port, _ = subscriber_of(3, None)
     ((source, _),) = asked_of(port)
     leader = (source + 1) % 3
@@ -434,7 +434,7 @@ def test_a_subscriber_hears_of_its_topics_only() -> None:
     assert [len(log.ask(1, *topics).events) for topics in ((), ("orders",), ("remarks",), ("remarks", "orders"))] == [1, 1, 0, 1]
 
 
-def test_who_subscribes_when_an_epoch_is_over_is_sent_to_the_next() -> None:
+def test_a_subscriber_of_an_ended_epoch_is_redirected() -> None:
     log = Teller()
     log.state.membership = members(3)
     log.events.on_subscribe(CLIENT, Subscribe(1, 0, ()))
@@ -450,7 +450,7 @@ def test_the_oldest_subscriber_is_forgotten_when_there_are_too_many(monkeypatch:
     assert list(log.events.subscribers) == [2, 3]
 
 
-def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
+def test_a_subscription_lasts_as_long_as_there_are_replies() -> None:
     """Also if nothing is published for long."""
     subscriber, port, ends = subscriber_of(1, 5)
     for number in range(1, 30):
@@ -460,7 +460,7 @@ def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
     assert ends == []
 
 
-def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> None:
+def test_a_late_copy_of_the_first_request_makes_no_subscriber_skip_events() -> None:
     """That request names no position, so its second reply names a later one. The events between the two are lost on their way."""
     port = RecordingPort(CLIENT)
     subscriber = Subscriber(port, ClusterConfig((Member("127.0.0.1", 1),)), (), None, b"", lambda: None, lambda events: True, pytest.fail)
@@ -473,7 +473,7 @@ def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
 @pytest.mark.parametrize("replica", [0, 2])
-def test_a_replica_that_is_cut_off_stops_saying_that_there_is_no_news(name, replica):
+def test_a_replica_that_is_cut_off_stops_saying_that_there_are_no_new_events(name, replica):
     stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
     for cut_off in (None, replica, None):
         stage.run(7_000_000_000, lambda flight, lone=cut_off: lone not in (flight.source, flight.destination))
@@ -483,7 +483,7 @@ def test_a_replica_that_is_cut_off_stops_saying_that_there_is_no_news(name, repl
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
-def test_a_follower_that_hears_the_leader_but_cannot_catch_up_stops_saying_that_there_is_no_news(name):
+def test_a_follower_that_hears_the_leader_but_cannot_catch_up_stops_saying_that_there_are_no_new_events(name):
     stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
     client = stage.client()
 

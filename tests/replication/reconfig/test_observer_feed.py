@@ -51,7 +51,7 @@ class SeenEpochs:
         return reported
 
 
-def test_an_observer_is_told_once_for_each_question() -> None:
+def test_an_observer_gets_one_reply_per_request() -> None:
     """Also while another one asks again and again."""
     followed = SeenEpochs()
     committed = followed.replica.state.committed
@@ -65,7 +65,7 @@ def test_an_observer_is_told_once_for_each_question() -> None:
     assert (reply.first, len(reply.entries)) == (committed + 1, 1)
 
 
-def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() -> None:
+def test_a_diverged_observer_is_notified_wherever_its_log_ends() -> None:
     followed = SeenEpochs()
     log, committed = followed.replica.state.log, followed.replica.state.committed
     assert 0 < log.start < committed - 1

@@ -50,7 +50,7 @@ def observe(port: RecordingPort, joined: Callable[..., None] = ignore_event, cli
     return Observer(port, RecordingPort(0), CONFIG, PLACES[5], newest(Counters), client, joined)
 
 
-def test_it_says_so_to_all_members_until_it_is_one() -> None:
+def test_an_observer_sends_joins_until_it_is_a_member() -> None:
     port, joined = RecordingPort(OWN), list[Any]()
     node = observe(port, lambda *one: joined.append(one))
     ((place, incarnation),) = {(message.place, message.incarnation) for _, message in port.sent if isinstance(message, Join)}
@@ -71,7 +71,7 @@ def test_it_says_so_to_all_members_until_it_is_one() -> None:
     assert (told(), joined) == ([], [(last, incarnation)])
 
 
-def test_an_answer_to_a_former_process_at_its_address_is_not_for_a_reader() -> None:
+def test_a_reply_to_a_previous_process_at_its_address_is_not_for_a_reader() -> None:
     """The observer may still have a request of that one, which waits for a newer state."""
     numbers = set[int]()
     for seed in range(2):
@@ -83,7 +83,7 @@ def test_an_answer_to_a_former_process_at_its_address_is_not_for_a_reader() -> N
     assert len(numbers) == 2
 
 
-def test_only_members_tell_it_of_an_epoch() -> None:
+def test_an_observer_accepts_a_new_epoch_only_from_members() -> None:
     port = RecordingPort(OWN)
     node = observe(port)
     later = members(1, 0, 1, 5)
@@ -94,7 +94,7 @@ def test_only_members_tell_it_of_an_epoch() -> None:
     assert port.successor == later
 
 
-def test_it_asks_a_member_of_the_new_epoch_at_once() -> None:
+def test_an_observer_contacts_the_new_epoch_at_once() -> None:
     """The member that it has asked so far may be none any more."""
     for seed in range(5):
         port = RecordingPort(OWN, seed=seed)
@@ -116,7 +116,7 @@ class Calls:
         self.dones.append(done)
 
 
-def test_it_finds_out_how_old_its_state_is_again_if_that_has_failed() -> None:
+def test_an_observer_retries_a_failed_freshness_check() -> None:
     """The call may end without a result; or it has one, but nothing in the log shows it any more."""
     port, calls = RecordingPort(OWN), Calls()
     node = observe(port, client=cast(Client, calls))
@@ -143,7 +143,7 @@ def test_an_observer_that_has_become_a_member_leaves_the_state_to_the_replica():
     assert node.state.log.last == 0
 
 
-def test_an_observer_takes_only_an_answer_about_its_own_log():
+def test_an_observer_takes_only_a_reply_about_its_own_log():
     """A late request of a previous cluster can name the same position."""
     port = RecordingPort(OWN)
     node = observe(port)
@@ -274,7 +274,7 @@ def test_an_observer_releases_at_its_next_checkpoint_what_an_admin_has_stopped_f
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_an_observer_with_records_of_a_former_life_stops_before_it_is_a_member(durable):
+def test_an_observer_with_records_of_a_previous_cluster_stops_before_it_is_a_member(durable):
     port, joined = RecordingPort(OWN, durable=durable), []
     node = observe(port, lambda *one: joined.append(one))
     node.on_message(0, Origin(0, b"a former life...", node.state.log.last_hash))

@@ -109,7 +109,7 @@ class Reader:
             self.checkpoint = None
 
 
-def test_what_small_requests_replace_is_not_kept_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undo_data_of_small_requests_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither for the next checkpoint, nor as long as another replica needs the entries."""
     monkeypatch.setattr(checkpoints, "LOG_BYTES", 100_000)
     monkeypatch.setattr(checkpoints, "AT_ONCE", 5)
@@ -155,7 +155,7 @@ def grow(state: ReplicatedState, count: int, at: dict[int, Any] | None = None) -
             at[state.log.last] = state.snapshot()
 
 
-def test_a_checkpoint_can_be_read_in_pieces_of_any_size() -> None:
+def test_a_checkpoint_can_be_read_in_chunks_of_any_size() -> None:
     """By two at a time, each at its own cursor."""
     state = new_state()
     grow(state, 15)

@@ -94,7 +94,7 @@ def test_a_newer_checkpoint_replaces_the_one_that_is_being_fetched_and_an_older_
     assert not transfer.add_checkpoint_chunk(chunk(15), 0), "whoever gives it is asked again first"
 
 
-def test_a_question_for_a_position_before_the_first_is_ignored() -> None:
+def test_a_request_for_a_position_before_the_first_is_ignored() -> None:
     stage = Stage(MULTIPAXOS, 3, NullMachine)
     replica = stage.replicas[0]
     client = stage.client()
@@ -107,7 +107,7 @@ def test_a_question_for_a_position_before_the_first_is_ignored() -> None:
     assert len(stage.waiting(Entries)) == 1
 
 
-def test_what_a_follower_has_matched_is_not_fetched_again() -> None:
+def test_matched_entries_are_not_fetched_again() -> None:
     """A late reply to its request speaks of positions that it has compacted itself: nobody could give it those."""
     stage = Stage(MULTIPAXOS, 3, NullMachine, limits=Limits(checkpoint_operations=3))
     client = stage.client()
@@ -126,7 +126,7 @@ def test_what_a_follower_has_matched_is_not_fetched_again() -> None:
 
 
 @pytest.mark.parametrize("known", [0, 1, 3])
-def test_what_is_committed_while_a_transfer_goes_on_stays(known: int) -> None:
+def test_entries_committed_during_a_transfer_are_kept(known: int) -> None:
     """The log has some of the entries by then, and others after them."""
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
@@ -161,7 +161,7 @@ def repairing() -> tuple[Stage, MultiPaxosReplica]:
     return stage, r2
 
 
-def test_who_hears_nothing_asks_the_next_replica_each_time_after_twice_as_long() -> None:
+def test_timeouts_rotate_the_source_with_exponential_backoff() -> None:
     stage, r2 = repairing()
     asked, waits = [], []
     for _ in range(6):
@@ -174,7 +174,7 @@ def test_who_hears_nothing_asks_the_next_replica_each_time_after_twice_as_long()
     assert r2.metrics()["chunks_asked_again"] == 6
 
 
-def test_only_the_time_since_the_question_tells_how_long_an_answer_takes() -> None:
+def test_only_the_time_since_the_request_tells_how_long_a_reply_takes() -> None:
     stage, r2 = repairing()
     stage.now_ns += 60_000_000_000
     r2.transfer.repair(5, b"?" * 16, 0)
@@ -182,7 +182,7 @@ def test_only_the_time_since_the_question_tells_how_long_an_answer_takes() -> No
     assert stage.ports[2].timers["fetch"] - stage.now_ns < 2 * stage.config.timeouts.ns("retransmit")
 
 
-def test_a_late_answer_makes_the_next_wait_longer_and_a_long_transfer_does_not() -> None:
+def test_a_late_reply_makes_the_next_wait_longer_and_a_long_transfer_does_not() -> None:
     """Each entry takes as long as a request is waited for."""
     stage, r2 = repairing()
     interval_ns = stage.config.timeouts.ns("retransmit")
@@ -200,7 +200,7 @@ def test_the_silence_of_one_replica_says_nothing_about_the_next() -> None:
     assert stage.ports[2].timers["fetch"] - stage.now_ns < 3 * stage.config.timeouts.ns("retransmit")
 
 
-def test_who_hears_again_what_it_fetches_goes_on() -> None:
+def test_repeating_the_target_does_not_restart_a_transfer() -> None:
     """A view says several times how it has begun.
 
     An earlier target does restart the transfer: the replica that knew of the later one may be gone.
@@ -224,7 +224,7 @@ def test_a_repair_does_not_end_with_entries_that_are_not_the_committed_ones() ->
     assert [flight.message for flight in stage.waiting(Fetch)] == [Fetch(1, 5)]
 
 
-def test_a_giver_goes_on_as_long_as_the_questions_are_for_one_checkpoint() -> None:
+def test_a_sender_goes_on_as_long_as_the_requests_are_for_one_checkpoint() -> None:
     """Cursors in two checkpoints are often equal. What is asked for says how large the next chunk may be."""
     upload = Upload(FetchCheckpoint(0, b"", b"", 40))
     upload.begin(12, b"h" * 16)

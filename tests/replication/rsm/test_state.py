@@ -133,7 +133,7 @@ def test_the_numbers_at_an_earlier_position_are_those_of_its_sessions() -> None:
     assert state.numbers_at(6, asked, since=6) == {(used, 0): 6, (OPEN_SESSION, 3): 3}
 
 
-def test_a_session_is_named_by_the_hash_of_its_place_and_opened_once() -> None:
+def test_a_session_is_named_by_the_hash_at_its_position_and_opened_once() -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     first = state.append(opening(77))
     assert first is not None
@@ -148,7 +148,7 @@ def test_a_session_is_named_by_the_hash_of_its_place_and_opened_once() -> None:
     assert state.sessions.record_for(opening(78)) is None
 
 
-def test_names_of_two_lives_differ() -> None:
+def test_session_names_of_two_clusters_differ() -> None:
     """The same client opens its session at the same position, with the same nonce."""
     names = []
     for life in (b"\x12\x34" * 8, b"\x56\x78" * 8):
@@ -192,7 +192,7 @@ def test_a_log_may_have_a_request_twice_if_the_protocol_says_so() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_only_what_was_not_executed_is_skipped(number: int) -> None:
+def test_only_unexecuted_requests_are_skipped(number: int) -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     executed = state.append(request(session, 2))
@@ -299,7 +299,7 @@ def test_a_configuration_is_executed_when_it_is_committed() -> None:
     state.check_invariants()
 
 
-def test_an_operation_that_reads_like_a_configuration_is_none() -> None:
+def test_an_operation_that_looks_like_a_configuration_is_not_one() -> None:
     """Otherwise, whoever may write could change the settings, and end the epoch."""
     state = ReplicatedState(Tape(), 9, NEVER)
     state.append(request(opened(state, 1), 1, msgspec.msgpack.encode(Configuration(1, 5))))
@@ -354,7 +354,7 @@ def test_an_upgrade_that_has_failed_is_remembered() -> None:
 
 
 @pytest.mark.parametrize(("version", "start", "is_read"), [(1, 0, [False, False]), (2, 2, [True, True])])
-def test_an_upgrade_takes_the_place_of_the_log_before_it(version: int, start: int, is_read: list[bool]) -> None:
+def test_an_upgrade_checkpoint_replaces_the_earlier_log(version: int, start: int, is_read: list[bool]) -> None:
     """Later code may have forgotten how to execute that. For other settings, nobody has to read the whole state."""
     state = ReplicatedState(Upgradable(b"done", version=1), 9, NEVER)
     state.append(request(opened(state, 1), 1))
@@ -499,7 +499,7 @@ def test_outcomes_are_kept_of_few_positions(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(set(outcomes)) == 51
 
 
-def test_what_is_agreed_is_no_more_when_it_has_been_rolled_back() -> None:
+def test_a_rollback_revokes_agreement_on_outcomes() -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     state.append_all([request(session, 1, b"a"), request(session, 2, b"b")])
@@ -560,7 +560,7 @@ def test_a_configuration_where_a_checkpoint_is_due_is_in_it() -> None:
 
 
 @pytest.mark.parametrize("operations", [(b"?",), ()])
-def test_a_configuration_that_is_none_changes_nothing(operations: tuple[bytes, ...]) -> None:
+def test_a_malformed_configuration_changes_nothing(operations: tuple[bytes, ...]) -> None:
     state = ReplicatedState(Tape(), 9, NEVER)
     state.append(Request(0, CONFIGURATION, 1, 0, 0, operations))
     state.commit_up_to(1)
@@ -579,7 +579,7 @@ class Desk(Tape):
         return bytes(int(operation)) if operation.isdigit() else b"", undo
 
 
-def test_who_may_only_read_changes_nothing() -> None:
+def test_a_read_only_client_changes_nothing() -> None:
     state = ReplicatedState(Desk(), 10, NEVER)
     opened(state, 1)
     results = state.append(Request(FIRST_READER, OPEN_SESSION, 2, 0, 0, ()))
@@ -590,7 +590,7 @@ def test_who_may_only_read_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("time_ns", [4, 6])
-def test_what_an_interrupted_request_has_done_is_undone(time_ns: int) -> None:
+def test_an_interrupted_request_is_undone(time_ns: int) -> None:
     state = ReplicatedState(Desk(), 10, NEVER)
     session = opened(state, 1)
     state.append(Request(CLIENT, session, 1, 5, 0, (b"x",)))
@@ -699,7 +699,7 @@ def test_a_state_that_came_as_a_checkpoint_goes_on_as_if_it_had_been_executed() 
     state.check_invariants()
 
 
-def test_who_was_given_a_checkpoint_has_the_next_ones_where_others_have_them() -> None:
+def test_checkpoint_positions_match_after_state_transfer() -> None:
     """It drops the same sessions, too."""
     source = ReplicatedState(Tape(), 9, 4)
     session = opened(source, 1)
@@ -715,7 +715,7 @@ def test_who_was_given_a_checkpoint_has_the_next_ones_where_others_have_them() -
     assert state.checkpoint_positions() == source.checkpoint_positions() == [6, 8, 12]
 
 
-def test_who_begins_with_a_backup_keeps_as_many_sessions_as_who_is_given_its_state() -> None:
+def test_session_limits_match_after_restore_and_state_transfer() -> None:
     """Else they would drop others, and answer differently."""
     previous, first, later = (ReplicatedState(Tape(), 9, NEVER) for _ in range(3))
     for one, life in ((previous, b"former life"), (first, b"life"), (later, b"life")):
@@ -782,7 +782,7 @@ def test_a_checkpoint_stays_when_only_later_entries_are_rolled_back() -> None:
     assert positions == [[4, 8], [4, 8], [4], [4], []]
 
 
-def test_who_reads_checkpoints_hears_once_of_each() -> None:
+def test_each_checkpoint_is_reported_once() -> None:
     state = ReplicatedState(Tape(), 10, 4)
     heard: list[int] = []
     state.on_checkpoint = lambda: heard.extend(state.checkpoint_positions()[:1])
@@ -838,7 +838,7 @@ def test_how_many_entries_are_executed_before_any_of_them_is_committed() -> None
     assert ReplicatedState(Tape(), 10, NEVER).affordable(1_000_000) == 1_000_000, "it keeps nothing that is large"
 
 
-def test_what_changes_nothing_is_not_persisted() -> None:
+def test_calls_without_effect_persist_nothing() -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     state.append(request(session, 1))
@@ -908,7 +908,7 @@ def test_a_state_that_is_copied_for_each_checkpoint_has_fewer_of_them(is_large: 
     assert state.checkpoint_positions() == positions
 
 
-def test_what_undoes_committed_entries_is_not_kept() -> None:
+def test_undo_data_of_committed_entries_is_dropped() -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     state.append_all([request(session, number) for number in (1, 2, 3)])
@@ -929,7 +929,7 @@ def test_the_longest_pause_for_a_checkpoint_is_known() -> None:
     assert state.checkpoints.longest_pause_ns == 10
 
 
-def test_a_piece_of_the_log_has_as_many_entries_as_fit_and_at_least_one() -> None:
+def test_a_chunk_of_the_log_has_as_many_entries_as_fit_and_at_least_one() -> None:
     state = ReplicatedState(Tape(), 10, NEVER)
     session = opened(state, 1)
     state.append_all([request(session, number) for number in (1, 2, 3)])
@@ -990,7 +990,7 @@ def test_a_configuration_is_not_executed_by_the_commit_of_an_entry_before_it():
     assert (state.is_sealed, state.configuration.max_sessions) == (True, 10)
 
 
-def test_a_state_that_is_passed_on_tells_the_former_watcher_of_no_checkpoint():
+def test_a_state_that_is_passed_on_tells_the_previous_watcher_of_no_checkpoint():
     state, reported = ReplicatedState(Tape(), 10, 2), []
     state.on_checkpoint = lambda: reported.append(state.committed)
     state.pass_on(None)

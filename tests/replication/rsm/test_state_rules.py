@@ -71,7 +71,7 @@ def test_entries_that_are_rolled_back_are_counted():
     assert state.rolled_back_from == state.log.last + 2
 
 
-def test_a_clients_operation_that_looks_like_a_configuration_is_none():
+def test_a_client_cannot_submit_a_configuration():
     state = opened(NullMachine())
     state.watch()
     commit(state, 1, with_five_sessions(state))
@@ -139,7 +139,7 @@ def test_more_of_a_large_state_may_be_replaced_between_two_checkpoints():
     assert checkpoints.max_replaced == 4 * LOG_BYTES
 
 
-def test_many_sessions_are_read_in_several_pieces():
+def test_many_sessions_are_read_in_several_chunks():
     state = ReplicatedState(NullMachine(), 1_000, 100)
     for nonce in range(1, 101):
         state.append(Request(CLIENT, OPEN_SESSION, nonce, 0, 0, ()))

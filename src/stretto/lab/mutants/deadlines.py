@@ -48,7 +48,7 @@ MUTANTS = (
         _DEADLINES,
         '            self.port.set_timer("release", 0)\n',
         "            self.release()\n",
-        _shown_by("test_what_has_come_is_read_before_a_request_is_taken"),
+        _shown_by("test_received_datagrams_are_read_before_a_request_is_released"),
     ),
     Mutant(
         "deadlines-copy-taken-for-late",
@@ -104,7 +104,7 @@ MUTANTS = (
         "stretto.protocols.adaptive.replica",
         "        self.log_repair.on_difference()\n",
         "        pass\n",
-        _shown_by("test_another_order_is_mended_though_no_request_was_late"),
+        _shown_by("test_another_order_is_repaired_though_no_request_was_late"),
     ),
     Mutant(
         "deadlines-of-the-slow-path",
@@ -112,7 +112,7 @@ MUTANTS = (
         "stretto.protocols.adaptive.client",
         "                    self._bound.follow(self.n)\n",
         "                    pass\n",
-        _shown_by("test_delays_are_learned_anew_after_the_slow_path"),
+        _shown_by("test_delays_are_learned_again_after_the_slow_path"),
     ),
     Mutant(
         "deadlines-held-at-any-cost",
@@ -128,7 +128,7 @@ MUTANTS = (
         _DEADLINES,
         "        return self.port.now_ns - self._last_dated_ns < _IN_USE_NS\n",
         "        return True\n",
-        scenario("test_notices.py::test_retransmission_prompted_by_an_announcement_does_not_start_the_slow_path"),
+        scenario("test_exit_notifications.py::test_retransmission_prompted_by_an_announcement_does_not_start_the_slow_path"),
     ),
     Mutant(
         "deadlines-by-a-former-time",

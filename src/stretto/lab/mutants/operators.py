@@ -46,7 +46,7 @@ MUTANTS = (
         "stretto.replication.gate",
         "if rule.is_order and",
         "if False and",
-        scenario("test_late_messages.py::test_an_order_counts_once_and_in_its_life"),
+        scenario("test_late_messages.py::test_an_admin_command_counts_once_and_only_in_its_cluster"),
     ),
     Mutant(
         "state-of-a-former-life",

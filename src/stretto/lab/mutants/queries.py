@@ -33,6 +33,6 @@ MUTANTS = (
         "stretto.replication.reads.queries",
         "if message.life in (0, life) and",
         "if",
-        scenario("test_cluster_started_anew.py::test_a_client_that_reads_again_in_another_life_is_told"),
+        scenario("test_recreated_cluster.py::test_a_client_that_reads_again_in_another_cluster_is_told"),
     ),
 )

@@ -118,7 +118,7 @@ MUTANTS = (
         "stretto.replication.clients.inflight",
         "0 < oldest_use <= self.after.position",
         "0 < oldest_use",
-        scenario("test_dropped_sessions.py::test_an_operation_whose_answer_was_lost_before_its_session_was_dropped_is_not_sent_again"),
+        scenario("test_dropped_sessions.py::test_an_operation_whose_reply_was_lost_before_its_session_was_dropped_is_not_sent_again"),
     ),
     Mutant(
         "stopped-observer-answers",
@@ -142,7 +142,7 @@ MUTANTS = (
         "stretto.replication.reconfig.observer",
         "if self._next is not None:  # a cluster",
         "if False:  # a cluster",
-        scenario("test_observers.py::test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew"),
+        scenario("test_observers.py::test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_recreated"),
     ),
     Mutant(
         "activation-loses-container",

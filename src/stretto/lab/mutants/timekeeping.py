@@ -8,7 +8,9 @@ from stretto.lab.mutants.mutant import Mutant
 _TIMEKEEPING = "stretto.replication.clocks.cluster_time"
 _READINGS = "stretto.replication.clocks.samples"
 _TIMESTAMP_CHECK = "stretto.replication.clocks.timestamp_check"
-_WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
+_WENT_BACK = scenario(
+    "test_time_after_an_outage.py::test_replicas_that_were_away_let_no_timestamp_from_before_the_time_went_back_into_the_log"
+)
 
 
 def _seconds_of(faults: str) -> Hunter:
@@ -78,7 +80,7 @@ MUTANTS = (
         "stretto.replication.clocks.clock_sync",
         "self.keeper.doubt(self.port.boot_ns)",
         "pass",
-        scenario("test_time.py::test_a_replica_whose_wall_clock_shows_a_pause_tells_no_time_until_others_confirm_it"),
+        scenario("test_time.py::test_a_replica_whose_wall_clock_shows_a_pause_reports_no_time_until_others_confirm_it"),
     ),
     Mutant(
         "time-short-pauses-add-up",
@@ -110,7 +112,7 @@ MUTANTS = (
         _TIMEKEEPING,
         "not is_ours or poll.may_be_behind",
         "not origin or poll.may_be_behind",
-        scenario("test_time_under_long_faults.py::test_what_changes_of_leader_have_lost_does_not_come_back"),
+        scenario("test_time_under_long_faults.py::test_time_lost_in_leader_changes_does_not_come_back"),
     ),
     Mutant(
         "time-keeps-its-origin-past-another-leader",
@@ -166,7 +168,7 @@ MUTANTS = (
         _TIMEKEEPING,
         "(has_forgotten or may_have_lost)",
         "has_forgotten",
-        scenario("test_time_after_an_outage.py::test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader"),
+        scenario("test_time_after_an_outage.py::test_a_follower_does_not_bring_back_a_timestamp_from_the_pause_of_its_leader"),
     ),
     Mutant(
         "time-lowered-to-one-clock",

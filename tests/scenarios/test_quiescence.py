@@ -38,7 +38,7 @@ def sent_during(stage, duration_ns):
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_after_a_second_without_requests_all_rest_until_the_next_call(name):
+def test_an_idle_cluster_quiesces_after_a_second_until_the_next_call(name):
     stage, client = quiescence(name)
     assert quiescent(stage) == [True] * 3
     stage.run(100 * MS)
@@ -60,7 +60,7 @@ def test_queries_keep_a_cluster_awake():
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_a_leader_that_is_lost_during_a_rest_is_replaced_within_a_second(name):
+def test_a_leader_that_is_lost_during_quiescence_is_replaced_within_a_second(name):
     stage, _ = quiescence(name)
     stage.crash(0)
     stage.run(SECOND)
@@ -78,7 +78,7 @@ def test_a_call_finds_a_lost_leader_by_the_usual_timeout(name):
     assert call in stage.results
 
 
-def test_a_notice_ends_a_rest():
+def test_an_exit_notification_ends_quiescence():
     stage, _ = quiescence("adaptive")
     stage.crash(2)
     stage.deliver_one(InFlight(2, 0, Ended()), again=True)
@@ -86,14 +86,14 @@ def test_a_notice_ends_a_rest():
     assert quiescent(stage) == [False] * 2
 
 
-def test_a_leader_learns_of_a_follower_that_is_lost_during_a_rest():
+def test_a_leader_learns_of_a_follower_that_is_lost_during_quiescence():
     stage, _ = quiescence("adaptive")
     stage.crash(2)
     stage.run(1_200 * MS)
     assert stage.replicas[0].metrics()["unresponsive"] == [2]
 
 
-def test_a_sequencer_that_is_lost_during_a_rest_is_replaced():
+def test_a_sequencer_that_is_lost_during_quiescence_is_replaced():
     stage, _ = quiescence("nopaxos")
     stage.crash(3)
     stage.run(1_200 * MS)
@@ -102,7 +102,7 @@ def test_a_sequencer_that_is_lost_during_a_rest_is_replaced():
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("lost", [0, 1], ids=["offers", "answers"])
-def test_lost_offers_and_answers_change_no_view(name, lost):
+def test_lost_offers_and_replies_change_no_view(name, lost):
     stage, _ = quiescence(name)
     stage.run(3 * SECOND, lambda flight: not (isinstance(flight.message, Quiesce) and min(flight.source, 1) == lost))
     assert views(stage) == {0}
@@ -127,7 +127,7 @@ def test_a_sequencer_is_woken_again_if_the_first_attempt_is_lost():
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_a_member_of_a_release_without_rest_keeps_the_leader_awake(name):
+def test_a_member_that_cannot_quiesce_keeps_the_leader_awake(name):
     def keep(flight):
         assert not (flight.destination == 2 and isinstance(flight.message, Wake))
         return not (flight.destination == 2 and isinstance(flight.message, Quiesce))
@@ -141,7 +141,7 @@ def test_a_member_of_a_release_without_rest_keeps_the_leader_awake(name):
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_a_replica_that_restarts_during_a_rest_comes_back(name):
+def test_a_replica_that_restarts_during_quiescence_comes_back(name):
     stage, _ = quiescence(name)
     stage.crash(2)
     stage.restart(2)
@@ -201,14 +201,14 @@ def test_a_follower_declines_an_offer_if_there_is_a_reason_to_be_awake(reason, m
     assert (follower.group.quiescent, len(stage.waiting(Quiesce, Wake))) == ((False, 0) if reason else (True, 1))
 
 
-def test_an_offer_about_another_log_ends_a_rest():
+def test_an_offer_about_another_log_ends_quiescence():
     stage, _ = quiescence("adaptive")
     hand(stage, 0, 1, Quiesce, stage.replicas[1].state.log.last + 1)
     stage.settle()
     assert quiescent(stage) == [False] * 3
 
 
-def test_a_former_leader_that_waits_for_an_offer_in_vain_makes_none_itself():
+def test_a_previous_leader_that_waits_for_an_offer_in_vain_makes_none_itself():
     stage, _ = quiescence("multipaxos")
     stage.replicas[0].view_change.start_led_by(1, "scenario")
     stage.run(SECOND)
@@ -217,7 +217,7 @@ def test_a_former_leader_that_waits_for_an_offer_in_vain_makes_none_itself():
     assert {type(flight.message) for flight in stage.waiting(Quiesce, Wake)} == {Wake}
 
 
-def test_a_leader_that_has_heard_nobody_lately_does_not_rest_alone():
+def test_an_isolated_leader_does_not_quiesce_alone():
     stage, _ = about_to_offer()
     stage.now_ns += SECOND
     stage.fire(0, "rest")
@@ -225,14 +225,14 @@ def test_a_leader_that_has_heard_nobody_lately_does_not_rest_alone():
     assert not any(quiescent(stage))
 
 
-def test_a_watch_waits_however_often_it_is_due_during_a_rest():
+def test_a_watch_waits_however_often_it_is_due_during_quiescence():
     stage, _ = quiescence("multipaxos")
     for _ in range(3):
         stage.ports[0].set_timer("heartbeat", MS)
         assert not [flight for flight in sent_during(stage, 20 * MS) if isinstance(flight.message, Heartbeat)]
 
 
-def test_the_host_learns_when_a_rest_begins_and_ends(monkeypatch):
+def test_the_host_learns_when_quiescence_begins_and_ends(monkeypatch):
     reported = {}
     monkeypatch.setattr(StagePort, "rest", lambda port, is_resting: reported.update({port.address: is_resting}))
     stage, client = quiescence("adaptive")
@@ -242,7 +242,7 @@ def test_the_host_learns_when_a_rest_begins_and_ends(monkeypatch):
     assert reported == dict.fromkeys(range(3), False)
 
 
-def test_the_sequencer_rests_with_the_leader_and_hears_nothing_from_followers():
+def test_the_sequencer_quiesces_with_the_leader_and_hears_nothing_from_followers():
     stage, client = quiescence("nopaxos")
     sent = [flight.message for flight in sent_during(stage, 2 * SECOND)]
     assert not [message for message in sent if isinstance(message, Wake)]
@@ -252,7 +252,7 @@ def test_the_sequencer_rests_with_the_leader_and_hears_nothing_from_followers():
     assert stage.nodes[3].ignored == {}
 
 
-def test_during_a_rest_chores_go_with_every_fourth_offer(monkeypatch):
+def test_during_quiescence_chores_go_with_every_fourth_offer(monkeypatch):
     monkeypatch.setattr(StagePort, "multicasts", 0)
     stage, _ = quiescence("multipaxos")
     times = {Quiesce: [], Heard: []}
@@ -266,7 +266,7 @@ def test_during_a_rest_chores_go_with_every_fourth_offer(monkeypatch):
     assert times[Heard] in [times[Quiesce][first::4] for first in range(4)]
 
 
-def test_a_rest_gives_no_follower_credit_beyond_its_end():
+def test_quiescence_gives_no_follower_credit_beyond_its_end():
     stage, _ = quiescence("multipaxos")
     stage.run(SECOND)
     stage.replicas[0].quiescence.wake()
@@ -280,7 +280,7 @@ def test_an_offer_that_nobody_answers_is_repeated_twice_a_second():
     assert offers == [1, 2, 1, 2]
 
 
-def test_a_leader_that_misses_an_answer_wakes_the_followers_and_makes_no_offer():
+def test_a_leader_that_misses_a_reply_wakes_the_followers_and_makes_no_offer():
     stage, _ = quiescence("multipaxos")
     stage.fire(0, "rest")
     stage.lose(Quiesce, to=2)
@@ -289,7 +289,7 @@ def test_a_leader_that_misses_an_answer_wakes_the_followers_and_makes_no_offer()
     assert [(flight.destination, type(flight.message)) for flight in stage.waiting(Quiesce, Wake)] == [(1, Wake), (2, Wake)]
 
 
-def test_only_the_leader_of_its_session_lets_a_sequencer_rest():
+def test_only_the_leader_of_its_session_can_quiesce_a_sequencer():
     stage, _ = about_to_offer("nopaxos")
     hand(stage, 1, 3, Quiesce, 0)
     hand(stage, 0, 3, Wake)
@@ -310,14 +310,14 @@ def test_a_follower_that_takes_an_offer_stops_waking_its_leader():
     assert stage.waiting(Wake) == []
 
 
-def test_an_offer_is_a_sign_of_life():
+def test_an_offer_is_a_heartbeat():
     stage, _ = about_to_offer()
     hand(stage, 2, 1, Suspect)
     hand(stage, 0, 1, Quiesce, stage.replicas[1].state.log.last)
     assert stage.replicas[1].detector.suspects == {}
 
 
-def test_a_follower_rests_on_while_its_leader_stays_awake_for_another():
+def test_a_follower_stays_quiescent_while_its_leader_is_awake_for_another():
     stage, _ = about_to_offer()
     stage.replicas[1].quiescence.wake()  # its own quiet time ends during quiescence
     wakes = []
@@ -331,14 +331,14 @@ def test_a_follower_rests_on_while_its_leader_stays_awake_for_another():
     assert (quiescent(stage), wakes) == ([False, True, False], [])
 
 
-def test_a_majority_rests_without_a_dead_follower():
+def test_a_majority_quiesces_without_a_dead_follower():
     stage, _ = about_to_offer()
     stage.crash(2)
     stage.run(600 * MS)
     assert quiescent(stage) == [True] * 2
 
 
-def test_a_leader_that_wakes_does_not_take_the_rest_for_silence_of_its_followers():
+def test_a_leader_that_wakes_does_not_take_quiescence_for_silence_of_its_followers():
     stage, _ = quiescence("multipaxos")
     stage.run(300 * MS)
     stage.replicas[0].quiescence.wake()

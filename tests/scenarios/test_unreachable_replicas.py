@@ -99,7 +99,7 @@ def test_a_forwarded_request_takes_effect_once(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
-def test_a_request_is_forwarded_after_two_signs_of_life_and_not_after_two_prepares(name: str) -> None:
+def test_a_request_is_forwarded_after_two_heartbeats_and_not_after_two_prepares(name: str) -> None:
     """These come quickly one after the other, and the request may just be on its way to the leader."""
     stage, (leader, follower, _) = stage_of(name, 3)
     one, two = open_sessions(stage, 2)
@@ -124,7 +124,7 @@ def test_a_request_is_forwarded_after_two_signs_of_life_and_not_after_two_prepar
     assert stage.waiting(Forward)
 
 
-def test_at_each_sign_of_life_one_datagram_is_forwarded_at_most() -> None:
+def test_at_each_heartbeat_one_datagram_is_forwarded_at_most() -> None:
     """An overloaded leader is late with everything. It must not get all of it from each follower too."""
     stage, replicas = stage_of("multipaxos", 3)
     clients = open_sessions(stage, 200)
@@ -171,7 +171,7 @@ def test_a_leader_that_hears_no_multicast_joins_the_group_again_and_lets_another
 
 
 @pytest.mark.usefixtures("never_quiesces")
-def test_a_member_that_was_started_again_counts_from_0(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_was_restarted_counts_from_0(monkeypatch: pytest.MonkeyPatch) -> None:
     """So what it says is compared with that, and not with what it had said before."""
     counts, joined = counting(monkeypatch)
     stage, _ = stage_of("adaptive", 3)
@@ -200,7 +200,7 @@ def test_few_multicasts_may_be_lost_by_chance(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("queue", ["kept", "lost"])
-def test_a_leader_that_stood_still_is_judged_by_what_comes_afterwards(monkeypatch, queue):
+def test_a_leader_that_was_paused_is_judged_by_what_comes_afterwards(monkeypatch, queue):
     """The others have told of many multicasts meanwhile. A stopped process finds all of that, a machine that slept only the last."""
     counts, joined = counting(monkeypatch)
     stage, (leader, *_) = stage_of("adaptive", 3)
@@ -215,7 +215,7 @@ def test_a_leader_that_stood_still_is_judged_by_what_comes_afterwards(monkeypatc
     assert not joined
 
 
-def test_a_leader_that_has_left_its_view_hands_nothing_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_that_has_left_its_view_transfers_no_leadership(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is to lead the next one, which has not started yet."""
     counting(monkeypatch)
     stage, (leader, *_) = stage_of("adaptive", 3)
@@ -246,7 +246,7 @@ def test_a_request_that_is_larger_than_a_datagram_is_forwarded_alone() -> None:
     assert len(cast(Forward, flight.message).requests) == 1
 
 
-def test_a_request_is_forwarded_if_the_leader_lacks_it_at_two_signs_of_life_and_not_any_more_when_it_has_it() -> None:
+def test_a_request_is_forwarded_if_the_leader_lacks_it_at_two_heartbeats_and_not_any_more_when_it_has_it() -> None:
     """At the first one, it may still be on its way to the leader."""
     stage, (_, r1, _) = stage_of("multipaxos", 3)
     (client,) = open_sessions(stage, 1)
@@ -270,7 +270,7 @@ def test_a_request_is_forwarded_if_the_leader_lacks_it_at_two_signs_of_life_and_
     stage.run(500 * MS, is_no_forward)
 
 
-def test_what_the_leader_does_not_take_is_forwarded_less_and_less_often() -> None:
+def test_forwarding_backs_off_while_the_leader_ignores_a_request() -> None:
     stage, (_, r1, _) = stage_of("multipaxos", 3)
     r1.forwarding.keep(Request(CLIENT_BASE, OPEN_SESSION, 1, 0, 0, ()))
     times: list[int] = []
@@ -306,7 +306,7 @@ def test_a_leader_that_misses_a_few_requests_or_many_at_once_leads_on() -> None:
     assert {replica.view for replica in replicas} == {0}
 
 
-def test_a_follower_says_how_many_requests_it_had_no_room_for() -> None:
+def test_a_follower_counts_requests_dropped_from_its_full_queue() -> None:
     _, (_, r1, _) = stage_of("multipaxos", 3)
     for number in range(MAX_WATCHED + 3):
         r1.on_message(CLIENT_BASE, Request(CLIENT_BASE, OPEN_SESSION, number, 0, 0, ()))

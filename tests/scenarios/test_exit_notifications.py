@@ -73,7 +73,7 @@ def test_calls_do_without_a_superquorum_at_once(name, dead):
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize(("member", "to"), [(0, [1]), (1, [0]), (1, [2])])
-def test_false_notices_at_one_replica_change_no_view(name, member, to):
+def test_false_exit_notifications_at_one_replica_change_no_view(name, member, to):
     stage, _ = cluster(name)
     for other in {member, 3 - member - to[0]}:
         tell(stage, other, to)
@@ -90,7 +90,7 @@ def test_a_leader_that_is_heard_again_is_suspected_no_more():
     assert views(stage) == {0}
 
 
-def test_a_busy_leader_disproves_a_notice():
+def test_a_busy_leader_disproves_an_exit_notification():
     stage, _ = cluster("multipaxos")
     for follower in (1, 2):
         tell(stage, 0, [follower])
@@ -129,7 +129,7 @@ def test_a_view_whose_leader_dies_is_given_up_once_a_majority_has_left_the_lower
     assert [(replica.view, replica.metrics()["status"]) for replica in stage.replicas[2:]] == [(2, "normal")] * 3
 
 
-def test_a_notice_during_a_restart_counts_when_the_view_is_entered():
+def test_an_exit_notification_during_a_restart_counts_when_the_view_is_entered():
     stage, _ = cluster("multipaxos", 5)
     stage.replicas[0].view_change.start_led_by(1, "scenario")
     stage.settle(lambda flight: flight.destination != 4)
@@ -207,7 +207,7 @@ def test_a_client_on_the_slow_path_hears_of_the_new_leader(n):
     assert call in stage.results
 
 
-def test_an_answer_of_the_former_leader_does_not_show_that_the_new_one_has_the_request():
+def test_a_reply_of_the_previous_leader_does_not_show_that_the_new_one_has_the_request():
     stage, client = cluster("adaptive")
     stage.replicas[0].slow_path.need()
     stage.call(client, b"learns of the slow path")
@@ -252,7 +252,7 @@ def test_a_leader_asks_another_sequencer_if_the_one_that_it_has_asked_dies():
     assert {(replica.session.sequencer, replica.session.is_open) for replica in stage.replicas} == {(1, True)}
 
 
-def test_a_replica_ignores_a_notice_of_its_own_end():
+def test_a_replica_ignores_an_exit_notification_of_its_own_exit():
     stage, _ = cluster("multipaxos")
     tell(stage, 0, [0])
     assert not stage.replicas[0].group.ended
@@ -270,7 +270,7 @@ def test_a_leader_sends_nothing_of_a_view_before_it_has_begun(name):
     assert stage.waiting() == []
 
 
-def test_the_end_of_a_follower_does_not_give_up_a_view_that_is_about_to_begin():
+def test_the_exit_of_a_follower_does_not_give_up_a_view_that_is_about_to_begin():
     stage, _ = cluster("multipaxos", 5)
     stage.replicas[0].view_change.start_led_by(1, "scenario")
     stage.settle(lambda flight: not isinstance(flight.message, DoViewChange))
@@ -278,7 +278,7 @@ def test_the_end_of_a_follower_does_not_give_up_a_view_that_is_about_to_begin():
     assert views(stage) == {1}
 
 
-def test_a_notice_that_leaves_a_superquorum_begins_no_synchronisation():
+def test_an_exit_notification_that_leaves_a_superquorum_begins_no_synchronisation():
     stage, _ = cluster("speculative", 5)
     kill(stage, 4)
     assert stage.waiting() == []
@@ -302,7 +302,7 @@ def test_a_synchronisation_that_waits_for_a_dead_follower_is_given_up_at_once():
     [((), 4), ((OpenSession,), 2), ((DoViewChange,), 4)],
     ids=["the view has a session", "no sequencer has ended", "the view has not begun"],
 )
-def test_a_notice_lets_a_leader_ask_for_no_session_if(lost, dead):
+def test_an_exit_notification_lets_a_leader_ask_for_no_session_if(lost, dead):
     stage, _ = cluster("nopaxos")
     stage.replicas[0].view_change.start_next("scenario")
     stage.settle(lambda flight: not isinstance(flight.message, lost))
@@ -310,7 +310,7 @@ def test_a_notice_lets_a_leader_ask_for_no_session_if(lost, dead):
     assert stage.waiting(OpenSession) == []
 
 
-def test_the_end_of_a_sequencer_is_no_suspicion_in_a_view_without_a_session():
+def test_the_exit_of_a_sequencer_is_no_suspicion_in_a_view_without_a_session():
     stage, _ = cluster("nopaxos")
     stage.replicas[0].view_change.start_next("scenario")
     stage.settle(lambda flight: not isinstance(flight.message, OpenSession))
@@ -362,13 +362,13 @@ def test_retransmission_prompted_by_an_announcement_does_not_start_the_slow_path
     assert leader.slow_path.active
 
 
-def test_a_notice_that_leaves_a_superquorum_leaves_the_fast_path_alone():
+def test_an_exit_notification_that_leaves_a_superquorum_leaves_the_fast_path_alone():
     stage, _ = cluster("adaptive", 5)
     kill(stage, 4)
     assert not stage.replicas[0].slow_path.active
 
 
-def test_an_open_sign_of_life_does_not_delay_the_synchronisation_after_a_notice():
+def test_an_open_heartbeat_does_not_delay_the_synchronisation_after_an_exit_notification():
     stage, client = cluster("speculative")
     stage.crash(2)
     stage.fire(0, "sync")
@@ -400,7 +400,7 @@ def test_the_leader_of_a_view_that_has_not_begun_is_not_suspected():
     assert stage.waiting(Suspect) == []
 
 
-def test_the_end_of_a_member_is_reported_once():
+def test_the_exit_of_a_member_is_reported_once():
     stage, _ = cluster("multipaxos")
     for _ in range(3):
         tell(stage, 2, [0])

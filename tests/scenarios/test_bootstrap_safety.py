@@ -129,7 +129,7 @@ def test_a_start_view_does_not_teach_a_mistaken_start_a_number(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("bits", [most, least])
-def test_what_has_completed_survives_a_mistaken_start(monkeypatch: pytest.MonkeyPatch, bits: Bits) -> None:
+def test_completed_calls_survive_a_mistaken_bootstrap(monkeypatch: pytest.MonkeyPatch, bits: Bits) -> None:
     codec = ServiceCodec(KeyValueStore)
     stage = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore))
     (client,) = open_sessions(stage, 1)
@@ -174,7 +174,7 @@ def test_a_correct_start_after_the_mistake_is_not_taken_for_new(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("bits", [most, least])
-def test_one_who_recovers_does_not_believe_a_mistaken_start(monkeypatch: pytest.MonkeyPatch, bits: Bits) -> None:
+def test_a_recovering_replica_ignores_a_mistaken_bootstrap(monkeypatch: pytest.MonkeyPatch, bits: Bits) -> None:
     """Of five, r3 has lost its memory and is started as if for the first time; r2 has lost its own and recovers. Both are within f."""
     stage = Stage(ADAPTIVE, 5, NullMachine)
     open_sessions(stage, 1)
@@ -225,7 +225,7 @@ def test_a_replica_that_is_started_twice_recovers() -> None:
     assert len({replica.group.first for replica in replicas_of(stage)}) == 1
 
 
-def test_a_first_start_goes_on_when_two_of_five_are_started_again() -> None:
+def test_a_bootstrap_goes_on_when_two_of_five_are_restarted() -> None:
     """r0 has heard of the previous start of r3, r1 of that of r4, and nobody of both. So nobody ever knew all first incarnations."""
     stage = Stage(ADAPTIVE, 5, NullMachine)
     for index in range(5):
@@ -244,7 +244,7 @@ def test_a_first_start_goes_on_when_two_of_five_are_started_again() -> None:
     assert [replica.metrics()["status"] for replica in stage.replicas] == ["normal"] * 5
 
 
-def test_two_first_starts_that_have_both_been_said_end_all() -> None:
+def test_two_conflicting_reported_bootstraps_stop_the_replicas() -> None:
     """r0 and r1 hear of each other at the same time. Each has said all first incarnations then, with another one of r2."""
     stage = started_twice()
     for index in range(2):
@@ -260,7 +260,7 @@ def test_two_first_starts_that_have_both_been_said_end_all() -> None:
     assert any("took part in a different bootstrap" in reason for reason in reasons)
 
 
-def test_packets_of_an_earlier_life_teach_nothing() -> None:
+def test_packets_of_an_earlier_cluster_teach_nothing() -> None:
     """The cluster is re-created, empty, and the network still has packets of the previous one."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     (client,) = open_sessions(stage, 1)
@@ -294,7 +294,7 @@ def test_packets_of_an_earlier_life_teach_nothing() -> None:
     assert [replica.view for replica in replicas_of(stage)] == [0] * 3
 
 
-def test_the_first_view_readmits_no_second_life() -> None:
+def test_the_first_view_admits_no_second_incarnation() -> None:
     """r0 and r2 are in service and have completed a call. r2 loses its memory. r1, who enters view 0 late, must not go on with that r2."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     for index in range(3):
@@ -336,7 +336,7 @@ def begin_again(stage: Stage, index: int, start: Start) -> AdaptiveReplica:
     return replicas_of(stage)[index]
 
 
-def test_who_has_been_in_service_is_not_started_for_the_first_time_whatever_its_start_line_says() -> None:
+def test_a_replica_that_has_served_ignores_the_bootstrap_flag() -> None:
     stage = Stage(ADAPTIVE, 3, NullMachine)
     open_sessions(stage, 1)
     r2 = begin_again(stage, 2, Start(bootstrap=True, first=replicas_of(stage)[0].group.first))
@@ -346,7 +346,7 @@ def test_who_has_been_in_service_is_not_started_for_the_first_time_whatever_its_
     assert operations(r2, 1) == operations(replicas_of(stage)[0], 1)
 
 
-def test_who_has_been_in_service_in_another_life_stops() -> None:
+def test_a_replica_that_has_been_in_service_in_another_cluster_stops() -> None:
     stage = Stage(ADAPTIVE, 3, NullMachine)
     open_sessions(stage, 1)
     begin_again(stage, 2, Start(first=(1 << 41, 2 << 41, 3 << 41)))
@@ -364,7 +364,7 @@ def test_a_single_replica_cannot_recover() -> None:
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
-def test_who_was_taken_for_new_and_is_not_asks_all_once_more(is_interrupted: bool) -> None:
+def test_a_replica_that_was_taken_for_new_and_is_not_asks_all_once_more(is_interrupted: bool) -> None:
     """r2 has lost its state while the others start for the first time. Nobody knew of an earlier start of it, until r1 does.
 
     `is_interrupted`: whether r2 is started again meanwhile, and goes on with its bootstrap by its
@@ -430,7 +430,7 @@ def tell(replica: AdaptiveReplica, source: int, first: tuple[int, ...]) -> Statu
     return replica.group.status
 
 
-def test_who_has_lost_its_state_is_taken_for_new_only_when_nobody_knows_it() -> None:
+def test_a_replica_that_has_lost_its_state_is_taken_for_new_only_when_nobody_knows_it() -> None:
     """A bootstrap is under way. The last of four answers shows an earlier start of r4; then another one comes in its place."""
     _, r4, (first, _) = lost_among_five()
     for source in range(3):
@@ -439,7 +439,7 @@ def test_who_has_lost_its_state_is_taken_for_new_only_when_nobody_knows_it() -> 
     assert tell(r4, 3, (0, 0, 0, first[3], 0)) is Status.BOOTSTRAPPING
 
 
-def test_what_a_single_replica_knows_of_a_first_start_may_be_forgotten() -> None:
+def test_a_bootstrap_known_to_a_single_replica_may_be_forgotten() -> None:
     """r3 was the first to know all, with an earlier start of r4. Then it is started again, and nobody knows of that any more."""
     _, r4, (first, _) = lost_among_five()
     for source in range(3):
@@ -448,7 +448,7 @@ def test_what_a_single_replica_knows_of_a_first_start_may_be_forgotten() -> None
     assert tell(r4, 3, (0,) * 5) is Status.BOOTSTRAPPING
 
 
-def test_who_was_started_anew_by_mistake_does_not_stop_one_who_recovers() -> None:
+def test_a_mistaken_bootstrap_does_not_stop_a_recovering_replica() -> None:
     """Only those that name all first incarnations can be of another cluster."""
     stage, r4, (first, other) = lost_among_five()
     for source in range(3):
@@ -469,7 +469,7 @@ def test_two_that_recover_do_not_hold_each_other_up() -> None:
     assert r4.group.status is Status.RECOVERING
 
 
-def test_who_starts_for_the_first_time_asks_to_recover_when_it_has_waited() -> None:
+def test_a_replica_that_starts_for_the_first_time_asks_to_recover_when_it_has_waited() -> None:
     """All others may be in service, except for one that has failed. Who has lost its state has no incarnation yet with which to ask."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     for index, start in ((1, Start(bootstrap=True)), (2, Start())):
@@ -482,7 +482,7 @@ def test_who_starts_for_the_first_time_asks_to_recover_when_it_has_waited() -> N
         assert asked == ([0] * 9 + [2, 2] if start.bootstrap else [0] * 11)
 
 
-def test_who_comes_into_service_notes_in_which_life(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_records_the_cluster_id_when_it_enters_service(monkeypatch: pytest.MonkeyPatch) -> None:
     """So it is not taken for new later, even if it has no disk."""
     noted: list[tuple[int, ...]] = []
     monkeypatch.setattr(StagePort, "identify", lambda port, first: noted.append(tuple(first)))
@@ -497,7 +497,7 @@ def test_who_comes_into_service_notes_in_which_life(monkeypatch: pytest.MonkeyPa
     assert {replica.state.life for replica in replicas_of(stage)} == {cluster_id_of(first)}, "no log of another one has a hash in common"
 
 
-def test_who_waits_for_long_says_so() -> None:
+def test_a_long_startup_wait_is_reported() -> None:
     stage = Stage(ADAPTIVE, 3, NullMachine)
     begin_again(stage, 1, Start())
     begin_again(stage, 2, Start(bootstrap=True))
@@ -508,7 +508,7 @@ def test_who_waits_for_long_says_so() -> None:
 
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("checkpoint_operations", [4, 100])
-def test_a_first_start_with_a_backup_begins_with_its_state(durable: bool, checkpoint_operations: int) -> None:
+def test_a_bootstrap_with_a_backup_begins_with_its_state(durable: bool, checkpoint_operations: int) -> None:
     """Whether that is a checkpoint or all entries; also if the replicas are started again before anything else happens."""
     codec = ServiceCodec(KeyValueStore)
     previous = Stage(ADAPTIVE, 3, lambda: ServiceMachine(KeyValueStore), limits=Limits(checkpoint_operations=checkpoint_operations))
@@ -566,7 +566,7 @@ def test_older_code_does_not_begin_with_a_backup(has_checkpoint: bool) -> None:
     assert any("the backup does not fit this service" in str(stage.ports[index].stopped) for index in range(3))
 
 
-def test_what_a_replica_said_before_it_was_started_again_completes_no_first_start() -> None:
+def test_replies_from_before_a_restart_complete_no_bootstrap() -> None:
     """r2 has lost its state meanwhile, and asks for its incarnation. Its previous answer comes after that."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     r0 = begin_again(stage, 0, Start(bootstrap=True))
@@ -580,7 +580,7 @@ def test_what_a_replica_said_before_it_was_started_again_completes_no_first_star
     assert r0.group.in_service
 
 
-def test_who_completes_its_first_start_knows_who_has_lost_its_state_since() -> None:
+def test_a_replica_that_completes_its_bootstrap_knows_who_has_lost_its_state_since() -> None:
     """The others have been in service meanwhile. What r2 said before does not count any more."""
     r0 = begin_again(Stage(ADAPTIVE, 3, NullMachine), 0, Start(bootstrap=True))
     own = r0.group.incarnation
@@ -590,7 +590,7 @@ def test_who_completes_its_first_start_knows_who_has_lost_its_state_since() -> N
     assert (r0.group.first, r0.group.incarnations) == (first, known)
 
 
-def test_who_asks_again_and_again_keeps_nobody_from_a_first_start() -> None:
+def test_repeated_requests_do_not_block_a_bootstrap() -> None:
     """r0 is slow: whenever a reply reaches it, r2 has asked once more since r0's own request."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     r0 = begin_again(stage, 0, Start(bootstrap=True))
@@ -602,7 +602,7 @@ def test_who_asks_again_and_again_keeps_nobody_from_a_first_start() -> None:
     assert r0.group.in_service
 
 
-def test_an_answer_to_a_former_process_teaches_nothing() -> None:
+def test_a_reply_to_a_previous_process_teaches_nothing() -> None:
     """All were stopped during their bootstrap, and start over. Of the others, the reply names first incarnations that are gone."""
     stage, late = Stage(ADAPTIVE, 3, NullMachine), list[InFlight]()
     for _ in range(2):
@@ -622,7 +622,7 @@ def test_an_answer_to_a_former_process_teaches_nothing() -> None:
     assert r0.group.first == known
 
 
-def test_who_recovers_takes_a_higher_incarnation_than_any_it_hears_of() -> None:
+def test_a_replica_that_recovers_takes_a_higher_incarnation_than_any_it_hears_of() -> None:
     """Other processes of r2 have taken some meanwhile, and are over."""
     stage = Stage(ADAPTIVE, 3, NullMachine)
     open_sessions(stage, 1)
@@ -640,7 +640,7 @@ def test_who_recovers_takes_a_higher_incarnation_than_any_it_hears_of() -> None:
     assert start_number(r2.group.incarnation) == 4
 
 
-def test_nothing_is_known_to_be_of_a_life_that_is_not_known() -> None:
+def test_no_incarnation_matches_an_unknown_cluster_id() -> None:
     r0 = begin_again(Stage(ADAPTIVE, 3, NullMachine), 0, Start(bootstrap=True))
     assert not r0.group.is_of_this_cluster((0, 0, 0))
 

@@ -42,7 +42,7 @@ def test_a_follower_whose_order_differs_gets_the_leaders_without_the_slow_path()
     assert (operations(stage.replicas[1], first), leader.slow_path.activations) == ([b"a", b"b"], 0)
 
 
-def test_a_conflict_needs_no_mending_on_the_slow_path():
+def test_a_conflict_needs_no_log_repair_on_the_slow_path():
     stage, clients, leader = cluster()
     leader.slow_path.need()
     stage.call(clients[0], b"x")
@@ -52,7 +52,7 @@ def test_a_conflict_needs_no_mending_on_the_slow_path():
     assert stage.waiting(Prepare) == []
 
 
-def test_a_question_about_a_position_that_the_leader_lacks_does_not_hide_a_conflict():
+def test_a_request_about_a_position_that_the_leader_lacks_does_not_hide_a_conflict():
     stage, clients, leader = cluster()
     stage.call(clients[0], b"x")
     stage.deliver(Request)
@@ -102,7 +102,7 @@ def test_clients_stay_with_the_leader_as_long_as_the_slow_path_is_needed_in_each
         assert leader.slow_path.leader_only
 
 
-def test_each_mended_request_is_counted_once():
+def test_each_repaired_request_is_counted_once():
     stage, clients, leader = cluster()
     first = leader.state.log.last + 1
     for client in clients:

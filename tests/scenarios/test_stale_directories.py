@@ -54,7 +54,7 @@ class Copies:
 
 
 @pytest.mark.parametrize("name", LEADER_LOGS)
-def test_a_leader_that_resumes_with_an_old_copy_stops(name: str) -> None:
+def test_a_leader_that_resumes_with_a_stale_copy_stops(name: str) -> None:
     """All were down, so nobody knows how much it had written. Its followers have what it has committed in this very view."""
     copies = Copies(name)
     copies.put(b"a")
@@ -75,7 +75,7 @@ def test_a_leader_that_resumes_with_an_old_copy_stops(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos"])
-def test_a_majority_that_has_forgotten_stops_when_it_meets_one_who_has_not(name: str) -> None:
+def test_a_majority_with_amnesia_stops_when_it_meets_an_intact_replica(name: str) -> None:
     copies = Copies(name)
     copies.put(b"a")
     old = [copies.copy(index) for index in (0, 1)]
@@ -100,7 +100,7 @@ def test_a_majority_that_has_forgotten_stops_when_it_meets_one_who_has_not(name:
 
 
 @pytest.mark.parametrize("later_view", [False, True])
-def test_what_forgot_and_went_on_does_not_overwrite_what_was_committed(later_view: bool) -> None:
+def test_replicas_with_amnesia_do_not_overwrite_committed_entries(later_view: bool) -> None:
     """The replicas with amnesia have committed other entries at the positions that they lost."""
     copies = Copies("multipaxos")
     copies.put(b"a")
@@ -125,7 +125,7 @@ def test_what_forgot_and_went_on_does_not_overwrite_what_was_committed(later_vie
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
-def test_who_only_lags_is_not_taken_for_forgetful(name: str) -> None:
+def test_lag_is_not_mistaken_for_amnesia(name: str) -> None:
     copies = Copies(name)
     stage = copies.stage
     for round_ in range(6):
@@ -159,7 +159,7 @@ def test_a_late_heartbeat_stops_nobody() -> None:
     assert copies.stopped() == []
 
 
-def test_who_need_not_have_it_is_not_stopped() -> None:
+def test_a_replica_that_may_lack_a_commit_is_not_stopped() -> None:
     """What was committed in a later view, or in this one, may not have reached a follower yet. The leader of this view has it."""
     copies = Copies("multipaxos")
     _, r1, _ = copies.replicas
@@ -183,7 +183,7 @@ def test_a_leader_may_lack_what_a_superquorum_has_without_it() -> None:
     assert copies.stopped() == []
 
 
-def test_what_stands_at_the_beginning_of_the_log_is_compared_too() -> None:
+def test_the_hash_at_the_log_start_is_compared_too() -> None:
     copies = Copies("multipaxos", checkpoint_operations=3)
     copies.put(*[b"x"] * 8)
     copies.replicas[1].view_change.suspect_leader()
@@ -211,7 +211,7 @@ def test_others_are_reminded_from_time_to_time_of_what_is_still_known() -> None:
         assert len(stage.waiting(Remember)) == reminded
 
 
-def test_what_was_fetched_is_no_evidence() -> None:
+def test_fetched_entries_are_no_evidence_of_amnesia() -> None:
     """It may have been committed in a later view than the one that lacks it. That view is not entered, and nobody has forgotten it."""
     copies = Copies("multipaxos")
     stage, r2 = copies.stage, copies.replicas[2]
@@ -250,7 +250,7 @@ def with_numbers(monkeypatch: pytest.MonkeyPatch, numbers: dict[int, int]) -> No
     monkeypatch.setattr(StagePort, "written", property(lambda port: numbers.get(port.address)))
 
 
-def test_an_older_directory_is_refused_before_it_says_a_word(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stale_directory_is_refused_before_it_takes_part(monkeypatch: pytest.MonkeyPatch) -> None:
     numbers = {0: 50, 1: 60, 2: 70}
     with_numbers(monkeypatch, numbers)
     copies = Copies("adaptive")
@@ -264,7 +264,7 @@ def test_an_older_directory_is_refused_before_it_says_a_word(monkeypatch: pytest
     assert "not the newest data of this replica" in reason
 
 
-def test_the_others_hear_again_and_again_how_much_was_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_counters_are_reported_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     numbers = {0: 50, 1: 60, 2: 70}
     with_numbers(monkeypatch, numbers)
     copies = Copies("adaptive")
@@ -324,7 +324,7 @@ def answer(copies, source, incarnation, *rest):
     copies.replicas[1].on_message(source, WrittenReply(request.nonce, incarnation, *rest))
 
 
-def test_a_directory_of_another_life_is_refused_by_a_majority_and_admitted_by_none_of_it(monkeypatch):
+def test_a_directory_of_another_cluster_is_refused_by_a_majority_and_admitted_by_none_of_it(monkeypatch):
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     resuming(copies, 1, 60)
@@ -377,7 +377,7 @@ def test_a_directory_of_before_a_loss_of_state_is_refused(monkeypatch: pytest.Mo
     assert "a later start of this replica with new state" in str(stage.ports[1].stopped)
 
 
-def test_answers_to_other_questions_and_numbers_of_other_starts_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replies_to_other_requests_and_numbers_of_other_starts_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     resuming(copies, 1, 60)
@@ -391,7 +391,7 @@ def test_answers_to_other_questions_and_numbers_of_other_starts_do_not_count(mon
     assert copies.stopped() == [1]
 
 
-def test_an_answer_to_a_former_process_lets_no_directory_resume(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reply_to_a_previous_process_lets_no_directory_resume(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may have been exchanged for an older one since."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
@@ -451,7 +451,7 @@ def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("heard", [60, 61])
-def test_who_still_asks_when_the_members_change_asks_in_the_next_epoch(heard: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_that_still_asks_when_the_members_change_asks_in_the_next_epoch(heard: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """It may have been a member of that before, with newer data, and have promised things there."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
@@ -473,7 +473,7 @@ def test_who_still_asks_when_the_members_change_asks_in_the_next_epoch(heard: in
     assert (after.group.in_service, stage.ports[1].stopped is None) == (heard == 60, heard == 60)
 
 
-def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_life(monkeypatch):
+def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_cluster(monkeypatch):
     """Only the conversion of the first format, which has no epochs, gives a member data that the others can do without."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
@@ -501,7 +501,7 @@ def test_empty_replicas_admit_a_directory_only_when_others_have_had_time_to_obje
     assert copies.replicas[1].group.in_service
 
 
-def test_a_copy_from_the_middle_of_the_first_start_is_refused(monkeypatch):
+def test_a_copy_from_the_middle_of_the_bootstrap_is_refused(monkeypatch):
     """It has entered no view, but has the incarnation under which the replica has voted since."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")

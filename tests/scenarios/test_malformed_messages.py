@@ -76,7 +76,7 @@ def test_versions_of_a_machine_that_has_none() -> None:
     assert not stage.waiting(CodeVersion)
 
 
-def test_a_question_for_entries_that_the_leader_lacks() -> None:
+def test_a_request_for_entries_that_the_leader_lacks() -> None:
     stage, replica = begin()
     last = replica.state.log.last
     replica.on_message(2, GetLog(replica.group.incarnations, 0, last + 1))

@@ -48,7 +48,7 @@ def add(stage: Stage, client: Client, step: int) -> int:
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_a_call_of_an_earlier_life_ends_so_and_the_next_one_works(name: str) -> None:
+def test_a_call_to_a_previous_cluster_fails_with_a_reset_and_the_next_works(name: str) -> None:
     stage = Stage(catalog.protocol(name), 3, NullMachine)
     client = stage.client()
     stage.call(client, b"before")
@@ -66,7 +66,7 @@ def test_a_call_of_an_earlier_life_ends_so_and_the_next_one_works(name: str) -> 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("has_written", [True, False])
-def test_a_client_that_reads_again_in_another_life_is_told(name, has_written):
+def test_a_client_that_reads_again_in_another_cluster_is_told(name, has_written):
     stage = Stage(catalog.protocol(name), 3, lambda: ServiceMachine(KeyValueStore))
     client = stage.client()
     add(stage, client if has_written else stage.client(), 1)
@@ -83,7 +83,7 @@ def test_a_client_that_reads_again_in_another_life_is_told(name, has_written):
     assert CODEC.decode("get", outcomes[1]) is None
 
 
-def test_the_client_knows_another_life_from_the_first_sign_on():
+def test_the_client_detects_a_new_cluster_at_the_first_evidence():
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
     assert client.life == 0
@@ -99,7 +99,7 @@ def test_the_client_knows_another_life_from_the_first_sign_on():
     assert client.life not in (0, first)
 
 
-def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
+def test_a_late_sign_of_an_earlier_cluster_leaves_the_present_one_known():
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
     stage.call(client, b"before")
@@ -117,7 +117,7 @@ def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
 
 
 @pytest.mark.parametrize("first_sign", ["a new session", "a refusal"])
-def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
+def test_a_call_that_waits_for_a_session_does_not_reach_a_new_cluster(first_sign):
     """It may end a lease of the previous cluster, whose number belongs to another client now."""
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
@@ -136,7 +136,7 @@ def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
 
 
 @pytest.mark.parametrize("is_large", [False, True], ids=["a query", "a large result"])
-def test_a_read_that_is_under_way_is_not_answered_by_a_new_life(is_large):
+def test_a_read_that_is_under_way_is_not_answered_by_a_new_cluster(is_large):
     stage = Stage(SPECULATIVE, 3, lambda: ServiceMachine(KeyValueStore))
     client = stage.client()
     stage.call(client, CODEC.encode("put", (b"k", bytes(20_000))))
@@ -178,7 +178,7 @@ def test_one_replica_is_not_believed(name: str) -> None:
     assert stage.results[call] == b""
 
 
-def test_sessions_that_are_not_in_use_are_given_up_with_it() -> None:
+def test_idle_sessions_are_dropped_on_a_reset() -> None:
     """Otherwise each of them would cost one more call."""
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()
@@ -214,7 +214,7 @@ def test_every_call_ends() -> None:
     assert all(handle in stage.results for handle in handles)
 
 
-def test_an_answer_is_that_of_the_call() -> None:
+def test_a_call_never_gets_the_reply_of_another_call() -> None:
     """A late request of the earlier cluster arrives just before the first one of the session that is opened at the same position."""
     stage = Stage(SPECULATIVE, 3, lambda: ServiceMachine(KeyValueStore))
     client = stage.client()
@@ -262,7 +262,7 @@ def test_a_session_whose_name_is_given_again_loses_no_call() -> None:
     client.check_invariants()
 
 
-def test_views_of_an_earlier_life_are_forgotten() -> None:
+def test_views_of_an_earlier_cluster_are_forgotten() -> None:
     """A session is being opened when the cluster is re-created. Its first replies are of view 7; those of the new cluster are of view 0."""
     port = RecordingPort(1 << 20, replicas=3, seed=1)
     client = AdaptiveClient(port, ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3))))

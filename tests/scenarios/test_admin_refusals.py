@@ -49,7 +49,7 @@ def test_a_leader_that_wakes_does_not_refuse_and_then_obey(steps):
     assert "may still apply" not in reply.reason
 
 
-def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
+def test_a_refusal_is_not_final_while_a_previous_leader_has_the_request():
     cluster = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore))
     stage = cluster.last
     stage.run(100 * MS)
@@ -64,7 +64,7 @@ def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
     assert reply.reason.endswith("may still apply it")
 
 
-def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
+def test_a_previous_leader_that_is_cut_off_names_that_as_its_reason():
     stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
     stage.run(100 * MS)
     stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
@@ -74,7 +74,7 @@ def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
     assert reply.reason.startswith("127.0.0.1:7000 acts as the leader, but cannot reach a majority")
 
 
-def test_a_former_leader_that_is_passed_over_does_not_answer_for_the_present_one():
+def test_a_previous_leader_that_is_passed_over_does_not_answer_for_the_present_one():
     stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
     stage.run(100 * MS)
     stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))

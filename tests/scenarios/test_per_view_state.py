@@ -70,7 +70,7 @@ def test_a_prepare_that_came_too_early_ends_with_its_view() -> None:
     assert r2.leader_log.matched == first
 
 
-def test_what_a_leader_announced_ends_with_its_view() -> None:
+def test_announced_positions_are_reset_with_the_view() -> None:
     """r0 has announced a position with its hash, which r2 lacks. In the next view r2 appends just that, and r1 does not have it."""
     stage, replicas, (one,) = begin(1)
     r0, r1, r2 = replicas
@@ -104,7 +104,7 @@ def test_an_acknowledgement_of_entries_that_the_leader_lacks_is_ignored() -> Non
     r0.check_invariants()
 
 
-def test_no_more_early_prepares_are_kept_than_there_is_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_early_prepares_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_replication, "MAX_OUT_OF_ORDER", 2)
     _, (_, _, r2), _ = begin(1)
     for first in range(100, 110):
@@ -138,7 +138,7 @@ def accept(replica: FastPaxosReplica, source: int, position: int, summary: bytes
     replica.on_message(source, Accepted(replica.group.incarnations, replica.view, position, summary, outcome))
 
 
-def test_what_a_follower_accepted_in_an_earlier_view_does_not_count_in_the_next() -> None:
+def test_accepts_of_an_earlier_view_do_not_count_in_the_next() -> None:
     """r4 has accepted r0's entries up to a position, and in view 5 it has others there. Three of five are no fast quorum."""
     stage, replicas, clients = five_of_fast_paxos()
     r0, *_, r4 = replicas
@@ -157,7 +157,7 @@ def test_what_a_follower_accepted_in_an_earlier_view_does_not_count_in_the_next(
     assert r0.state.committed < accepted
 
 
-def test_what_a_follower_accepted_ahead_of_an_earlier_leader_says_nothing_about_the_next_log() -> None:
+def test_early_accepts_of_a_previous_view_do_not_apply_to_the_next_log() -> None:
     stage, replicas, (one, *_) = five_of_fast_paxos()
     r0, *_, r4 = replicas
     first = r0.state.log.last + 1
@@ -226,7 +226,7 @@ FORGOTTEN = {
 
 
 @pytest.mark.parametrize("name", ["speculative", "adaptive", "multipaxos-batched", "fastpaxos", "nopaxos"])
-def test_what_is_forgotten(name: str) -> None:
+def test_per_view_state_is_reset(name: str) -> None:
     replica = cast(Replica, Stage(catalog.protocol(name), 3, NullMachine).replicas[1])
     found = {type(part).__name__: forgotten(part) for part in replica.parts}
     assert found == {part: FORGOTTEN.get(part) or FORGOTTEN.get(f"{name} {part}", set()) for part in found}
