@@ -15,7 +15,7 @@ _STATE = "stretto.replication.rsm.state"
 MUTANTS = (
     Mutant(
         "adaptive-slow-quorum-too-small",
-        "f+1 matched answers complete a call, with the leader's or without, and not one fewer",
+        "f+1 matched replies complete a call, with the leader's or without, and not one fewer",
         _CLIENT,
         "(tally.matched | has_leader).bit_count() >= quorums.majority:",
         "(tally.matched | has_leader).bit_count() >= quorums.majority - 1:",
@@ -98,7 +98,7 @@ MUTANTS = (
     ),
     Mutant(
         "adaptive-mended-at-any-cost",
-        "The leader enters the slow path when more than a fifth of the requests need mending",
+        "The leader enters the slow path when more than a fifth of the requests need log repair",
         "stretto.protocols.adaptive.log_repair",
         "        self.slow_path.on_order_repaired(mended)\n",
         "        pass\n",

@@ -44,7 +44,7 @@ MUTANTS = (
     ),
     Mutant(
         "deadlines-taken-before-the-burst-is-read",
-        "What has come is read before requests are taken",
+        "Received datagrams are read before requests are taken",
         _DEADLINES,
         '            self.port.set_timer("release", 0)\n',
         "            self.release()\n",

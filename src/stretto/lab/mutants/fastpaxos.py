@@ -61,7 +61,7 @@ MUTANTS = (
     ),
     Mutant(
         "fastpaxos-matched-not-persisted",
-        "What a follower has matched survives a restart",
+        "A follower's matched position survives a restart",
         _LEADER_LOG,
         "        if not self.passive_followers and self.port.durable:\n            self.port.persist(Matched(position))\n",
         "",

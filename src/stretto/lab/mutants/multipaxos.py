@@ -88,7 +88,7 @@ MUTANTS = (
     ),
     Mutant(
         "requests-are-not-forwarded",
-        "A follower forwards what its leader's log lacks at two signs of life in a row",
+        "A follower forwards what its leader's log lacks at two heartbeats in a row",
         "stretto.replication.leader.forwarding",
         "if identity(request) in before",
         "if identity(request) in before and False",

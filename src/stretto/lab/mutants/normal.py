@@ -49,7 +49,7 @@ MUTANTS = (
     ),
     Mutant(
         "vote-counted-twice",
-        "A second answer of a voter replaces its first",
+        "A second reply of a voter replaces its first",
         _QUORUMS,
         "            self._votes[previous] -= 1\n",
         "            pass\n",
@@ -73,7 +73,7 @@ MUTANTS = (
     ),
     Mutant(
         "speculative-called-committed",
-        "Only an answer about a committed position completes a call by itself",
+        "Only a reply about a committed position completes a call by itself",
         _REPLICA,
         "committed = position <= self.state.agreed\n        summary",
         "committed = position <= self.state.log.last\n        summary",

@@ -26,7 +26,7 @@ MUTANTS = (
     ),
     Mutant(
         "epoch-ended-without-one-who-stays",
-        "An epoch ends only in a view that a staying member has entered; a former leader may have dropped the entry",
+        "An epoch ends only in a view that a staying member has entered; a previous leader may have dropped the entry",
         "stretto.replication.views.config_barrier",
         "is_kept and self",
         "self",
@@ -42,7 +42,7 @@ MUTANTS = (
     ),
     Mutant(
         "order-without-its-ticket",
-        "An operator's order counts only with a ticket of this process, and once",
+        "An operator's command counts only with a server nonce of this process, and once",
         "stretto.replication.gate",
         "if rule.is_order and",
         "if False and",
@@ -50,7 +50,7 @@ MUTANTS = (
     ),
     Mutant(
         "state-of-a-former-life",
-        "A replica takes entries and checkpoints only from its own life of the cluster",
+        "A replica takes entries and checkpoints only from its own cluster",
         "stretto.replication.gate",
         "if rule.has_cluster_id and",
         "if False and",
@@ -66,7 +66,7 @@ MUTANTS = (
     ),
     Mutant(
         "late-join-counts",
-        "A change names a new member only if it has brought a recent ticket back",
+        "A change names a new member only if it has brought a recent server nonce back",
         "stretto.replication.reconfig.members",
         "is_close, self._alive_ns(message))",
         "is_close, self.port.now_ns)",
@@ -74,7 +74,7 @@ MUTANTS = (
     ),
     Mutant(
         "observed-state-not-persisted",
-        "A new member with a disk persists the state that it had as an observer, before any record that rests on it",
+        "A new member with a disk persists the state that it had as an observer, before any record that depends on it",
         "stretto.replication.replica",
         "if self.port.durable and observed.persist is None:",
         "if False:",
@@ -106,7 +106,7 @@ MUTANTS = (
     ),
     Mutant(
         "outcome-of-one-replica",
-        "One answer completes a call only if f+1 replicas agree about its outcome",
+        "One reply completes a call only if f+1 replicas agree about its outcome",
         _STATE,
         "return min(self.agreement, self.committed)",
         "return self.committed",
@@ -122,7 +122,7 @@ MUTANTS = (
     ),
     Mutant(
         "first-start-with-a-majority",
-        "A first start is complete when all members have said the same first incarnations, not when a majority has",
+        "A bootstrap is complete when all members have said the same first incarnations, not when a majority has",
         "stretto.replication.recovery.startup",
         "if len(self.answered) == len(self.group.peers):",
         "if len(self.answered) >= self.group.quorums.f:",

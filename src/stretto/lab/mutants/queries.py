@@ -13,7 +13,7 @@ _FAULTS = ("--faults", "loss,reordering,partition,one_way_partition,pause,slow")
 MUTANTS = (
     Mutant(
         "query-answered-by-one",
-        "A query completes with a quorum of equal answers, not with the first",
+        "A query completes with a quorum of equal replies, not with the first",
         _CALLS,
         "votes = countOf(replies.values(), reply)",
         "votes = self._n",
@@ -29,7 +29,7 @@ MUTANTS = (
     ),
     Mutant(
         "query-of-another-life-answered",
-        "A client that knows an earlier life of the cluster gets no answer to a query",
+        "A client that knows an earlier cluster gets no reply to a query",
         "stretto.replication.reads.queries",
         "if message.life in (0, life) and",
         "if",

@@ -10,7 +10,7 @@ _QUIESCENCE = "stretto.replication.views.quiescence"
 MUTANTS = (
     Mutant(
         "rest-without-all-followers",
-        "The leader rests only when all followers that it hears do",
+        "The leader quiesces only when all responsive followers do",
         _QUIESCENCE,
         "if not self.group.quiescent and self.awaited <= self.answered and ",
         "if not self.group.quiescent and ",

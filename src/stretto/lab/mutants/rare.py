@@ -336,7 +336,7 @@ MUTANTS = (
     ),
     Mutant(
         "answers-of-two-views-counted",
-        "A client counts only answers of one view together",
+        "A client counts only replies of one view together",
         "stretto.replication.clients.session_client",
         """\
         if tally is None or view > tally.view:
@@ -385,7 +385,7 @@ MUTANTS = (
     ),
     Mutant(
         "adaptive-fast-without-leader",
-        "A superquorum of answers includes the leader's",
+        "A superquorum of replies includes the leader's",
         "stretto.protocols.adaptive.client",
         "(has_leader and voters.bit_count() >= quorums.superquorum)",
         "(voters.bit_count() >= quorums.superquorum)",
@@ -425,7 +425,7 @@ MUTANTS = (
     ),
     Mutant(
         "adaptive-matched-not-persisted",
-        "What a follower has matched survives a crash",
+        "A follower's matched position survives a crash",
         "stretto.replication.leader.log_replication",
         "        if not self.passive_followers and self.port.durable:\n",
         "        if self.passive_followers and self.port.durable:\n",
@@ -441,7 +441,7 @@ MUTANTS = (
     ),
     Mutant(
         "adaptive-speculative-called-matched",
-        "An answer is matched if its position is known to be the leader's",
+        "A reply is matched if its position is known to be the leader's",
         "stretto.protocols.adaptive.replica",
         "MATCHED if position <= self.matched_in_last_view() else SPECULATIVE",
         "MATCHED if position <= self.state.log.last else SPECULATIVE",

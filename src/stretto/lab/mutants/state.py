@@ -138,7 +138,7 @@ MUTANTS = (
     ),
     Mutant(
         "fetching-observer-misses-new-life",
-        "An observer that gets no piece of a checkpoint asks for the cluster's life",
+        "An observer that gets no chunk of a checkpoint asks for the cluster ID",
         "stretto.replication.reconfig.observer",
         "if self._next is not None:  # a cluster",
         "if False:  # a cluster",

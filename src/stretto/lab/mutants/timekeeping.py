@@ -28,7 +28,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-from-old-answers",
-        "A client stamps only with answers of the last two seconds",
+        "A client stamps only with replies of the last two seconds",
         "stretto.replication.clients.clock_estimate",
         "return now_ns + self.offset_ns if now_ns < self.until_ns",
         "return now_ns + self.offset_ns if self.until_ns > 0",
@@ -68,7 +68,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
-        "A time that was told counts as the lower bound by its last answer",
+        "A time that was reported counts as the lower bound by its last reply",
         _READINGS,
         "= reported_ns - now_ns, reported_ns - sent_ns,",
         "= min(max(self.offset_ns, reported_ns - now_ns), reported_ns - sent_ns), reported_ns - sent_ns,",
@@ -124,7 +124,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-lowest-answer-stamps",
-        "A client stamps with the highest time that f+1 replicas tell",
+        "A client stamps with the highest time that f+1 replicas report",
         "stretto.replication.clients.clock_estimate",
         "max((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
         "min((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
@@ -132,7 +132,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-moved-by-a-client",
-        "No stamp is further ahead of the cluster's time than the margin of a lease",
+        "No timestamp is further ahead of the cluster's time than the margin of a lease",
         _TIMESTAMP_CHECK,
         "min(2 * self._skew_ns, LEAD_NS)",
         "2 * self._skew_ns",
@@ -140,7 +140,7 @@ MUTANTS = (
     ),
     Mutant(
         "stamp-judged-by-a-former-view",
-        "The log's time limits stamps until a replica has the time of its view",
+        "The log's time limits timestamps until a replica has the time of its view",
         _TIMESTAMP_CHECK,
         "if keeper.lacks_views_time:\n            if not",
         "if not limits_ns:\n            if not",
@@ -212,7 +212,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-era-not-renewed",
-        "Each leader begins an era, also if it goes on with the time of the former one",
+        "Each leader begins an era, also if it goes on with the time of the previous one",
         _TIMEKEEPING,
         "if self._kept_view != group.view else ()",
         "if not latest else ()",

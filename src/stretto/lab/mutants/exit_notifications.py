@@ -17,7 +17,7 @@ def _mutant(name: str, rule: str, module: str, old: str, new: str, test: str) ->
 MUTANTS = (
     _mutant(
         "changes-the-view-alone",
-        "A notice is a suspicion: a majority must share it before the view changes",
+        "An exit notification is a suspicion: a majority must share it before the view changes",
         _DETECTOR,
         "group.status in IN_VIEW:\n            self.suspect()",
         'group.status in IN_VIEW:\n            self.shared.want_view("notice", leader=(source + 1) % group.n)',
@@ -33,7 +33,7 @@ MUTANTS = (
     ),
     _mutant(
         "of-leaving-disproved",
-        "A member that is leaving still serves, and that does not disprove its notice",
+        "A member that is leaving still serves, and that does not disprove its exit notification",
         _GROUP,
         "if member in self.ended and self.port.now_ns >= self.ended[member]:",
         "if member in self.ended:",
