@@ -90,7 +90,7 @@ def test_replacing_two_replicas_and_then_the_third_bootstraps_nothing(start):
     made_new(stage, 0, 1, start=start)
     stage.run(1_100 * MS)
     said = [details["reason"] for _, event, details in stage.reports if event == "waits to come into service"]
-    assert said[-1].startswith("replicas 0, 1 have lost their state, and only replica 2 has it: do not end that one")
+    assert said[-1].startswith("replicas 0, 1 have lost their state, and only replica 2 has it: do not stop that one")
     made_new(stage, 2, start=start)
     stage.run(500 * MS)
     refused = operator(stage)
@@ -232,7 +232,7 @@ def test_a_backup_is_read_only_when_a_cluster_is_to_begin():
     made_new(stage, 0, 1, 2, start=Start(backup=gone))
     node = operator(stage)
     stage.run(100 * MS)
-    assert node.objections == ["replica 0 cannot begin with its backup: orders.backup: cannot be read"]
+    assert node.objections == ["replica 0 cannot bootstrap from its backup: orders.backup: cannot be read"]
 
 
 def unreadable():
@@ -348,7 +348,7 @@ def test_objections(odd, said):
 def test_a_replica_whose_recovery_cannot_end_is_not_said_to_have_state():
     replies = {0: BeginReply(0, 7, WAITING), 1: BeginReply(0, 0, "recovering")}
     assert objections(replies, 2, lost=True) == [
-        "replica 1 recovers from others that had state; if theirs is lost for good, start it again"
+        "replica 1 is recovering from others that had state; if theirs is permanently lost, restart it"
     ]
 
 
