@@ -523,9 +523,9 @@ def test_a_hash_whose_expiry_is_not_shown_is_named(cluster, real):
     assert left_out(real, cluster.client(), "HPTTL", "NOPERM no") == [[b"session"]]
 
 
-@pytest.mark.parametrize("life_s", [None, 1_000])
-def test_a_draft_that_is_evicted_at_the_last_moment_is_named(cluster, real, life_s):
-    real.set("plain", 1, ex=life_s)
+@pytest.mark.parametrize("ttl_s", [None, 1_000])
+def test_a_draft_that_is_evicted_at_the_last_moment_is_named(cluster, real, ttl_s):
+    real.set("plain", 1, ex=ttl_s)
     assert left_out(real, cluster.client(), "RENAMENX", "ERR no such key") == [[b"plain"]]
 
 

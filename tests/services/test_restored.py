@@ -48,9 +48,9 @@ class Paintings(Service):
         self.done.value += 1
 
 
-def begun_with_backup(service, life=b"new life"):
+def begun_with_backup(service, cluster_id=b"new life"):
     state = ReplicatedState.at_first(ServiceMachine(service), Limits())
-    state.begin_life(life)
+    state.begin_life(cluster_id)
     state.begin_with(b"former life", [])
     return state
 
@@ -68,7 +68,9 @@ def test_each_restore_has_its_own_randomness_which_its_replicas_share():
             super().restored()
             self.next_ticket.value = self.random.getrandbits(62)
 
-    first, same, other = (begun_with_backup(Drawing, life).machine.service.next_ticket.value for life in (b"one", b"one", b"two"))
+    first, same, other = (
+        begun_with_backup(Drawing, cluster_id).machine.service.next_ticket.value for cluster_id in (b"one", b"one", b"two")
+    )
     assert first == same != other
 
 

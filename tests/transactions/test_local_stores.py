@@ -327,10 +327,10 @@ def test_reads_from_before_a_group_was_recreated_are_not_committed(world):
     def add():
         with Store(groups, SPLITS) as store, store.transaction() as items:
             value = items["a"]
-            anew = World()
-            write(connect(anew), a=50, m=1, t=1)
+            recreated = World()
+            write(connect(recreated), a=50, m=1, t=1)
             for group in groups.values():
-                group.perform, group.life = anew.perform, 2
+                group.perform, group.life = recreated.perform, 2
             items["a"] = value + 1
 
     with pytest.raises(GroupReset):

@@ -31,13 +31,13 @@ class Program:
         self.coordinator = Coordinator(world.groups, SPLITS, Random(next(world.numbers)), self.known.get, lambda: world.now_s)
 
     def perform(self, ask, sent_in):
-        life = self._world.lives[ask.group]
-        if ask.life not in (0, self.known[ask.group]):
+        cluster_tag = self._world.cluster_tags[ask.group]
+        if ask.cluster_tag not in (0, self.known[ask.group]):
             return ClusterReset("it was not sent")
-        if self.known[ask.group] not in (0, life) or sent_in[ask.group] not in (0, life):
-            self.known[ask.group] = life if self.known[ask.group] == life else 0
+        if self.known[ask.group] not in (0, cluster_tag) or sent_in[ask.group] not in (0, cluster_tag):
+            self.known[ask.group] = cluster_tag if self.known[ask.group] == cluster_tag else 0
             return ClusterReset("the cluster was started anew")
-        self.known[ask.group] = life
+        self.known[ask.group] = cluster_tag
         if ask.method.__name__ == "freeze_items":
             self._world.forgive_what_is_reported()
         return self._world.perform(ask)
@@ -93,7 +93,7 @@ class Losses(World):
     def __init__(self):
         super().__init__(is_spread=False)
         self.numbers = count(1)
-        self.lives = dict.fromkeys(self.groups, 1)
+        self.cluster_tags = dict.fromkeys(self.groups, 1)
         self.answered = {key: set() for key in KEYS}
         self._open = {key: set() for key in KEYS}  # appends that count as acknowledged if their commit returns
         self._empty = self.backup("first")
@@ -104,7 +104,7 @@ class Losses(World):
 
     def lose(self, group, backup=None):
         self.rest(1)
-        self.lives[group] += 1
+        self.cluster_tags[group] += 1
         self.groups[group]._machine.restore(backup or self._empty)
         if backup is not None:
             self.groups[group]._machine.restored(0)
@@ -242,7 +242,7 @@ def test_a_client_that_has_only_read_commits_nothing_on_what_a_previous_store_ha
 def test_commit_does_not_reach_a_recreated_group_that_another_thread_has_found(world):
     program = Program(world)
     paused = program.append("a", "m").until("prepare_transaction")
-    paused.act(lambda ask: [program.perform(ask, program.known), recreate(world), program.known.update(world.lives)][0])
+    paused.act(lambda ask: [program.perform(ask, program.known), recreate(world), program.known.update(world.cluster_tags)][0])
     with pytest.raises(OutcomeUnknown):
         paused.end()
     world.check()
@@ -432,7 +432,7 @@ def test_a_repair_needs_consent_for_a_loss_that_another_thread_has_found(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("freeze_places")
     world.lose("third")
-    program.known.update(world.lives)
+    program.known.update(world.cluster_tags)
     with pytest.raises(StrettoError, match="no group owns some keys"):
         paused.end()
 
@@ -441,7 +441,7 @@ def test_a_mover_takes_no_keys_from_a_new_store_that_another_thread_has_found(wo
     program = Program(world)
     paused = program.move("b", "c", "third").until("give_range")
     recreate(world)
-    program.known.update(world.lives)
+    program.known.update(world.cluster_tags)
     paused.go_on(None)  # the call is sent only now
     with suppress(GroupUnavailable, GroupReset):
         paused.end()
@@ -457,19 +457,19 @@ def test_read_by_a_previous_stores_map_does_not_reach_a_recreated_group(world):
     hashing.coordinator._splits = None
     hashing.run(hashing.coordinator.move("", None, "first"))
     hashing.append("a").end()
-    program.known.update(world.lives)
+    program.known.update(world.cluster_tags)
     paused.go_on(None)  # the call is sent only now
     with pytest.raises(GroupUnavailable):
         paused.end()
 
 
-@pytest.mark.parametrize("is_made_anew", [False, True])
-def test_a_running_client_takes_no_new_store_for_the_one_that_it_has_used(world, is_made_anew):
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_running_client_takes_no_new_store_for_the_one_that_it_has_used(world, is_recreated):
     running = Program(world)
     running.append("a").end()
     for group in world.groups:
         world.lose(group)
-    if is_made_anew:
+    if is_recreated:
         world.check()
     with pytest.raises(GroupUnavailable):
         running.append("a").end()

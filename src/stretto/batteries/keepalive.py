@@ -60,7 +60,7 @@ def _warn_of_short_leases() -> None:
 class Origin(NamedTuple):
     """The tag of the cluster that granted a lease (see `Cluster.life`), and the process that holds the lease."""
 
-    life: int = 0
+    cluster_tag: int = 0
     pid: int = 0
 
 
@@ -86,9 +86,9 @@ def grantor(cluster: C, origin: Origin) -> C:
     """
     if origin.pid != os.getpid():
         raise ClusterClosed("this lease belongs to the parent process, so a forked child cannot renew or end it")
-    if cluster.life != origin.life:
+    if cluster.life != origin.cluster_tag:
         raise ClusterReset("the cluster was started anew since it granted this lease")
-    return cast(C, cluster.in_life(origin.life)) if isinstance(cluster, Cluster) else cluster
+    return cast(C, cluster.in_life(origin.cluster_tag)) if isinstance(cluster, Cluster) else cluster
 
 
 @contextmanager

@@ -268,12 +268,12 @@ def hold(
         with suppress(StrettoError):  # then the lease ends by itself
             is_gone = not grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
         _last_release.set((name, _now()))
-    _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
+    _check_end(name, was_recreated=cluster.life != origin.cluster_tag, ended_early=is_gone and _now() < until)
 
 
-def _check_end(name: str, has_begun_again: bool, ended_early: bool) -> None:
+def _check_end(name: str, was_recreated: bool, ended_early: bool) -> None:
     """Raise LockLost if giving the lock back has shown that its holder has counted on a lease that was gone."""
-    if has_begun_again:
+    if was_recreated:
         raise LockLost(f"the cluster was started anew since it granted the lock {name!r}, so somebody else may hold it")
     if ended_early:
         raise LockLost(f"the lease of the lock {name!r} was released or has ended early, so somebody else may hold it")
@@ -359,7 +359,7 @@ async def hold_async(
         with suppress(StrettoError):
             is_gone = not await grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
         _last_release.set((name, _now()))
-    _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
+    _check_end(name, was_recreated=cluster.life != origin.cluster_tag, ended_early=is_gone and _now() < until)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, permits: int, value: str) -> _Granted:

@@ -232,16 +232,16 @@ class Copying:
         time, *facts = await self._source.ask([("TIME",), *((name, key) for key in keys for name in ("TYPE", "PTTL"))])
         then_ms = _in_ms(time) + self._ahead_ms  # by the target's clock
         kinds: dict[bytes, bytes] = {}
-        lives: dict[bytes, int] = {}
-        for key, kind, life_ms in zip(keys, facts[::2], facts[1::2], strict=True):
+        ttls: dict[bytes, int] = {}
+        for key, kind, ttl_ms in zip(keys, facts[::2], facts[1::2], strict=True):
             if kind in _SIZES:
-                kinds[key], lives[key] = kind, life_ms
+                kinds[key], ttls[key] = kind, ttl_ms
             elif kind != b"none":  # which it is if it has gone meanwhile
                 self._leave_out(f"of the type {kind.decode()}, which cannot be copied", key)
-        expiring = [key for key in kinds if lives[key] > 0]
+        expiring = [key for key in kinds if ttls[key] > 0]
         for key, end_ms in zip(expiring, await self._source.attempt([("PEXPIRETIME", key) for key in expiring]), strict=True):
             if isinstance(end_ms, int) and end_ms > _in_ms(time):  # exact, but unknown before Redis 7
-                lives[key] = end_ms - _in_ms(time)
+                ttls[key] = end_ms - _in_ms(time)
         sizes, failed = await self._copy_values(kinds)
         for key in kinds:
             if kinds[key] == b"stream" and key not in failed:
@@ -253,7 +253,7 @@ class Copying:
         for key, reason in failed.items():
             self._leave_out(reason, key)
         ending = {
-            key: ("PERSIST", self._draft(key)) if lives[key] < 0 else ("PEXPIREAT", self._draft(key), min(then_ms + lives[key], _LATEST_MS))
+            key: ("PERSIST", self._draft(key)) if ttls[key] < 0 else ("PEXPIREAT", self._draft(key), min(then_ms + ttls[key], _LATEST_MS))
             for key in kinds
             if key not in failed
         }
@@ -276,7 +276,7 @@ class Copying:
                 self.copied += 1
             elif not str(answer).startswith("ERR no such key"):
                 self._leave_out(f"refused: {answer}", key)
-            elif (sizes[key] or kinds[key] == b"stream") and not 0 <= lives[key] <= passed_ms + 1:  # else it has gone or expired meanwhile
+            elif (sizes[key] or kinds[key] == b"stream") and not 0 <= ttls[key] <= passed_ms + 1:  # else it has gone or expired meanwhile
                 self._leave_out(evicted, key)
 
     async def _copy_groups(self, stream: bytes) -> None:
@@ -337,12 +337,12 @@ class Copying:
     async def _find_expiring(self, key: bytes, fields: Sequence[bytes]) -> None:
         """Name a hash of which some of these fields expire, which Redis has since 7.4."""
         if self._fields_expire and fields:
-            [lives] = await self._source.attempt([("HPTTL", key, "FIELDS", len(fields), *fields)])
-            if str(lives).startswith("ERR unknown command"):
+            [ttls] = await self._source.attempt([("HPTTL", key, "FIELDS", len(fields), *fields)])
+            if str(ttls).startswith("ERR unknown command"):
                 self._fields_expire = False
-            elif isinstance(lives, ReplyError):
-                self._leave_out(f"copied, but their fields will not expire, if any did: {lives}", key)
-            elif lives and max(lives) >= 0:
+            elif isinstance(ttls, ReplyError):
+                self._leave_out(f"copied, but their fields will not expire, if any did: {ttls}", key)
+            elif ttls and max(ttls) >= 0:
                 self._leave_out("copied, but their fields will not expire", key)
 
     async def _copy_values(self, kinds: dict[bytes, bytes]) -> tuple[dict[bytes, int], dict[bytes, str]]:

@@ -136,7 +136,7 @@ class AsyncStore:
 
     async def _outcome(self, ask: Ask) -> Any:
         try:
-            if ask.life not in (0, self._groups[ask.group].life):
+            if ask.cluster_tag not in (0, self._groups[ask.group].life):
                 return other_cluster()
             return await self._groups[ask.group].call(ask.method, *ask.arguments)
         except StrettoError as error:

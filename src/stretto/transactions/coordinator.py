@@ -70,7 +70,7 @@ class Waiting:
 class Coordinator:
     """The steps of one client. `groups`: the names of the groups, the one with the map first; `splits`: see `Store`.
 
-    `life` returns a group's cluster tag, which changes when the group is re-created, or 0 before
+    `cluster_tag` returns a group's cluster tag, which changes when the group is re-created, or 0 before
     the first call there, as `Cluster.life` does. `now_s` is a clock.
     """
 
@@ -79,16 +79,16 @@ class Coordinator:
         groups: Iterable[str],
         splits: Sequence[str] | None,
         random: Random,
-        life: Callable[[str], int] = lambda _: 1,
+        cluster_tag: Callable[[str], int] = lambda _: 1,
         now_s: Callable[[], float] = lambda: 0,
     ) -> None:
         self._groups = tuple(groups)
         self._splits = splits
         self._random = random
-        self._life = life
+        self._cluster_tag = cluster_tag
         self._now_s = now_s
         self._map: tuple[Places, dict[str, int]] | None = None  # with the cluster tags from before it was read
-        self._store_life: int | None = None  # of the first group, when this client last accepted its map
+        self._store_tag: int | None = None  # of the first group, when this client last accepted its map
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
         self._ranges: tuple[tuple[str, str], ...] = ()  # of the last map that was read
         self.maps = 0
@@ -109,9 +109,9 @@ class Coordinator:
         missing = wanted = dict.fromkeys(keys)
         at_once = True
         while missing:
-            parts, lives = yield from self._by_group(missing)
+            parts, cluster_tags = yield from self._by_group(missing)
             at_once = len(parts) == 1 and len(missing) == len(wanted)
-            answers = yield [Ask(group, Participant.read_items, (list(part),), lives[group]) for group, part in parts.items()]
+            answers = yield [Ask(group, Participant.read_items, (list(part),), cluster_tags[group]) for group, part in parts.items()]
             obstacle = None
             for (group, part), answer in zip(parts.items(), answers, strict=True):
                 if isinstance(answer, list):
@@ -123,9 +123,9 @@ class Coordinator:
                 yield from self._overcome(*obstacle, waiting)
         return seen, at_once
 
-    def lives(self) -> dict[str, int]:
+    def cluster_tags(self) -> dict[str, int]:
         """The cluster tag of each group; 0 if this client does not know it."""
-        return {group: self._life(group) for group in self._groups}
+        return {group: self._cluster_tag(group) for group in self._groups}
 
     def check(self, reads: Mapping[str, Seen]) -> Steps[None]:
         """Raise Conflict unless there was an instant, after the last of these reads, at which all of them were right.
@@ -140,14 +140,18 @@ class Coordinator:
             raise Conflict("others have changed what the transaction has read")
 
     def commit(
-        self, reads: Mapping[str, Seen], writes: Mapping[str, bytes | None], lives: Mapping[str, int] | None = None, maps: int | None = None
+        self,
+        reads: Mapping[str, Seen],
+        writes: Mapping[str, bytes | None],
+        cluster_tags: Mapping[str, int] | None = None,
+        maps: int | None = None,
     ) -> Steps[None]:
         """Let writes take effect, at an instant at which all of the reads are right. `writes`: at least one; None deletes.
 
-        `lives`, `maps`: as they were before the first read; by default, the present ones.
+        `cluster_tags`, `maps`: as they were before the first read; by default, the present ones.
         Raises Conflict if a read is out of date, GroupUnavailable, and OutcomeUnknown if the transaction may have happened.
         """
-        waiting, read_in = Waiting(self._random), dict(lives or self.lives())
+        waiting, read_in = Waiting(self._random), dict(cluster_tags or self.cluster_tags())
         maps = self.maps if maps is None else maps
         while True:
             parts: dict[str, Part] = {}
@@ -174,7 +178,7 @@ class Coordinator:
         if stop is not None and start > stop:
             raise ConfigurationError(f"the start {start!r} is after {stop!r}; a stop of None takes all keys that follow")
         checked: list[str] = []
-        life = yield from self._learn_life(self._groups[0])
+        cluster_tag = yield from self._learn_tag(self._groups[0])
         while stop is None or start < stop:
             places = yield from self.read_places()
             place = _place(places, start)
@@ -189,7 +193,7 @@ class Coordinator:
                     for group in unchecked:
                         yield from self._check_as_on_map(group)
                     checked += unchecked
-                move = yield from self._begin_move(life, start, stop, target)
+                move = yield from self._begin_move(cluster_tag, start, stop, target)
                 piece = yield from self._complete(move)
                 if (yield from self._generation()) != generation_of(move.number):  # a repair may have put the chunk back
                     continue
@@ -205,21 +209,21 @@ class Coordinator:
 
     def _read_map(self) -> Steps[tuple[Places, dict[str, int]]]:
         """The map, and the groups' cluster tags for which it is valid."""
-        first, lives, former = self._groups[0], self.lives(), self._store_life
-        places: Places = yield from call(first, Directory.read_places, life=lives[first])
-        lives[first] = lives[first] or self._life(first)
+        first, cluster_tags, former = self._groups[0], self.cluster_tags(), self._store_tag
+        places: Places = yield from call(first, Directory.read_places, cluster_tag=cluster_tags[first])
+        cluster_tags[first] = cluster_tags[first] or self._cluster_tag(first)
         if former is not None:
-            yield from self._check_same_store(places, former not in (0, lives[first]))
+            yield from self._check_same_store(places, former not in (0, cluster_tags[first]))
         if not places.ranges:
             yield from self._spread()
-            places = yield from call(first, Directory.read_places, life=lives[first])
+            places = yield from call(first, Directory.read_places, cluster_tag=cluster_tags[first])
         if self._map is None:
             yield from self._check_none_left_out(places)
         if places.ranges != self._ranges:
             self.maps += 1
             self._ranges = places.ranges
-        self._map, self._store_life = (places, lives), lives[first] or former or 0
-        return places, lives
+        self._map, self._store_tag = (places, cluster_tags), cluster_tags[first] or former or 0
+        return places, cluster_tags
 
     def _refresh_map(self, silent: str) -> Steps[None]:
         """Try to read the map again after a group did not reply. A retired group cannot say that its keys have moved."""
@@ -237,9 +241,9 @@ class Coordinator:
         def steps() -> Steps[Mended]:
             for group in () if dry_run else self._groups:  # so the groups that are frozen are the ones that were inspected
                 with suppress(GroupReset):
-                    yield from self._learn_life(group)
+                    yield from self._learn_tag(group)
             mending = mend(self._groups, by_hash, self._random, has_splits=self._splits is not None, lost=lost, dry_run=dry_run)
-            return (yield from with_cluster_tags(self.lives(), mending))
+            return (yield from with_cluster_tags(self.cluster_tags(), mending))
 
         for _ in self._groups:
             try:
@@ -250,32 +254,32 @@ class Coordinator:
         return (yield from steps())
 
     def _spread(self) -> Steps[None]:
-        life = yield from self._learn_life(self._groups[0])
+        cluster_tag = yield from self._learn_tag(self._groups[0])
         yield from self._check_map_not_behind(self._groups)
         by_hash, count = self._splits is None, len(self._groups)
         bounds = self._splits or [f"{(number << 32) // count:08x}" for number in range(1, count)]
-        yield from self._complete((yield from self._begin_move(life, "", None, self._groups[0], by_hash)))
+        yield from self._complete((yield from self._begin_move(cluster_tag, "", None, self._groups[0], by_hash)))
         for (start, stop), group in zip(pairwise([*bounds, None]), self._groups[1:], strict=True):
             assert start is not None
             yield from self.move(start, stop, group)
 
-    def _begin_move(self, life: int, *arguments: Any) -> Steps[Move]:
-        """Begin a move, but only if the first group still has the `life` under which its map was
+    def _begin_move(self, cluster_tag: int, *arguments: Any) -> Steps[Move]:
+        """Begin a move, but only if the first group still has the `cluster_tag` under which its map was
         checked: an empty map gives away any range.
         """
         if "" in self._groups:  # as the source of a move, that name stands for no group
             raise ConfigurationError("a group has an empty name; give each group a name")
-        if self._life(self._groups[0]) != life:
+        if self._cluster_tag(self._groups[0]) != cluster_tag:
             raise reset("the group with the map has begun again")
-        move: Move = yield from call(self._groups[0], Directory.begin_move, *arguments, life=life)
+        move: Move = yield from call(self._groups[0], Directory.begin_move, *arguments, cluster_tag=cluster_tag)
         return move
 
     def _complete(self, move: Move) -> Steps[Piece | None]:
         """Finish a move, also one that another client began. Returns the chunk that was moved, or None if others have done it."""
-        lives = {}
+        cluster_tags = {}
         for group in (self._groups[0], move.source or move.target, move.target):
-            lives[group] = yield from self._learn_life(group)
-        return (yield from with_cluster_tags(lives, self._hand_over(move)))
+            cluster_tags[group] = yield from self._learn_tag(group)
+        return (yield from with_cluster_tags(cluster_tags, self._hand_over(move)))
 
     def _hand_over(self, move: Move) -> Steps[Piece | None]:
         """The steps of `_complete`. No group may be re-created between them: it may have acknowledged writes to the chunk before."""
@@ -302,9 +306,9 @@ class Coordinator:
         asked = set[str]()
         while True:
             known = self._map
-            if known is not None and known[1] != self.lives():  # a new store may place keys in another way
+            if known is not None and known[1] != self.cluster_tags():  # a new store may place keys in another way
                 known = self._map = None
-            places, lives = known or (yield from self._read_map())
+            places, cluster_tags = known or (yield from self._read_map())
             parts: dict[str, dict[str, str]] = {}
             for key in keys:
                 place = hashed(key) if places.by_hash else str.__str__(key)  # no call takes a subclass of str
@@ -312,31 +316,33 @@ class Coordinator:
                 if group not in self._groups:
                     raise unknown_group(group)
                 parts.setdefault(group, {})[place] = key
-            if all(lives[group] or group in asked for group in parts):
-                return parts, lives
+            if all(cluster_tags[group] or group in asked for group in parts):
+                return parts, cluster_tags
             asked |= parts.keys()
             for group in parts:  # the map is valid only for clusters that existed when it was read
                 try:
-                    yield from self._learn_life(group)
+                    yield from self._learn_tag(group)
                 except GroupUnavailable:
                     yield from self._refresh_map(group)
                     raise
 
-    def _try(self, parts: Mapping[str, Part], lives: dict[str, int]) -> Steps[tuple[str, Any] | None]:
+    def _try(self, parts: Mapping[str, Part], cluster_tags: dict[str, int]) -> Steps[tuple[str, Any] | None]:
         """Try to commit once. Returns None on success; else the group that refused, with the reason: then nothing has happened, or will.
 
         Any group may decide. The group with the most writes does, unless another group's clock is far behind: the deadline that the late
-        group sets would have passed already for a deciding group that is ahead. `lives`: the cluster tags for which the parts were made.
+        group sets would have passed already for a deciding group that is ahead. `cluster_tags`: the cluster tags for which the parts were made.
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
         began_s = self._now_s()
-        votes = yield [Ask(group, Participant.prepare_transaction, (transaction, decides, *parts[group]), lives[group]) for group in others]
+        votes = yield [
+            Ask(group, Participant.prepare_transaction, (transaction, decides, *parts[group]), cluster_tags[group]) for group in others
+        ]
         refused = [(group, vote) for group, vote in zip(others, votes, strict=True) if not isinstance(vote, int)]
         obstacle = refused[0] if refused else None
         if obstacle is None:
             decision = Decision(transaction, True, min(votes, default=0), tuple(others))
-            obstacle = yield from self._decide(decision, decides, parts, lives, began_s)
+            obstacle = yield from self._decide(decision, decides, parts, cluster_tags, began_s)
             if obstacle is not None and isinstance(obstacle[1], Conflict) and str(obstacle[1]) == TOO_LATE:
                 self._lateness[others[votes.index(decision.until_ns)]] = self._lateness[decides] + 1
         if obstacle is not None:
@@ -352,13 +358,13 @@ class Coordinator:
         `before`, `began_s`: the groups' cluster tags and the time before it was prepared.
         """
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
-        lives = {group: before[group] or self._life(group) for group in others}
+        cluster_tags = {group: before[group] or self._cluster_tag(group) for group in others}
         arguments = transaction, until_ns, list(others), *parts[decides]
         [answer] = yield [Ask(decides, Participant.commit_transaction, arguments, before[decides])]
-        life = before[decides] or self._life(decides)
+        cluster_tag = before[decides] or self._cluster_tag(decides)
         if isinstance(answer, OutcomeUnknown) and others:
             [happened] = yield [Ask(decides, Participant.settle_transaction, (transaction, until_ns, True))]
-            may_have_lost_record = isinstance(answer, ClusterReset) or life not in (0, self._life(decides))
+            may_have_lost_record = isinstance(answer, ClusterReset) or cluster_tag not in (0, self._cluster_tag(decides))
             if happened is False and not may_have_lost_record:
                 return decides, Conflict("the transaction was given up, since the group that decides did not answer")
             answer = (None, None) if happened is True else answer
@@ -373,24 +379,24 @@ class Coordinator:
         if unfinished is not None:
             yield Later(self._finish_old(unfinished, decides))
         if abs(self._now_s() - began_s) <= _MENDED_AFTER_S:  # else a group may have lost the locks on what was only read
-            lives = {group: lives[group] for group in others if parts[group][1]}
-        if lives:
-            yield from self._confirm(transaction, lives)
+            cluster_tags = {group: cluster_tags[group] for group in others if parts[group][1]}
+        if cluster_tags:
+            yield from self._confirm(transaction, cluster_tags)
             if abs(self._now_s() - began_s) > _MENDED_AFTER_S:  # a repair gives the other parts up if the record was lost
-                yield from self._confirm(transaction, {decides: life})
+                yield from self._confirm(transaction, {decides: cluster_tag})
         if others:
-            yield Later(self._finish(transaction, [group for group in others if group not in lives], decides))
+            yield Later(self._finish(transaction, [group for group in others if group not in cluster_tags], decides))
         return None
 
-    def _confirm(self, transaction: str, lives: Mapping[str, int]) -> Steps[None]:
-        """Let the groups apply the writes of a committed transaction. `lives`: these groups, each
+    def _confirm(self, transaction: str, cluster_tags: Mapping[str, int]) -> Steps[None]:
+        """Let the groups apply the writes of a committed transaction. `cluster_tags`: these groups, each
         with the cluster tag under which it took part.
 
         The caller's reply waits for this: a backup that has the writes only as prepared loses them once the record has ended.
         """
-        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in lives]
-        for (group, life), error in zip(lives.items(), answers, strict=True):
-            if error is not None or self._life(group) != life:
+        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in cluster_tags]
+        for (group, cluster_tag), error in zip(cluster_tags.items(), answers, strict=True):
+            if error is not None or self._cluster_tag(group) != cluster_tag:
                 reason = error or "it has begun again"
                 raise OutcomeUnknown(f"the transaction is committed, but the group {group!r} has not confirmed its part: {reason}")
 
@@ -402,11 +408,11 @@ class Coordinator:
 
     def _finish_old(self, decision: Decision, decides: str) -> Steps[None]:
         """The same for the transaction of another client. The record stays while a backup that needs it may yet be restored."""
-        lives = {}
+        cluster_tags = {}
         with suppress(StrettoError):  # a later sweep retries it
             for group in decision.groups:
-                lives[group] = yield from self._remembering_life(group)
-            yield from with_cluster_tags(lives, self._finish(decision.transaction, decision.groups, decides))
+                cluster_tags[group] = yield from self._intact_tag(group)
+            yield from with_cluster_tags(cluster_tags, self._finish(decision.transaction, decision.groups, decides))
 
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
         """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
@@ -435,8 +441,8 @@ class Coordinator:
         if met > _ASKED_AFTER:
             gives_up = met > _GIVEN_UP_AFTER
             arguments = (obstacle.transaction, obstacle.until_ns, gives_up)
-            life = yield from self._remembering_life(obstacle.decides)
-            happened = yield from call(obstacle.decides, Participant.settle_transaction, *arguments, life=life)
+            cluster_tag = yield from self._intact_tag(obstacle.decides)
+            happened = yield from call(obstacle.decides, Participant.settle_transaction, *arguments, cluster_tag=cluster_tag)
             if happened is not None or gives_up:
                 yield from call(group, Participant.finish_transaction, obstacle.transaction, happened is True)
             if gives_up:
@@ -444,24 +450,24 @@ class Coordinator:
 
     # Groups that have begun again, and do not know it
 
-    def _learn_life(self, group: str) -> Steps[int]:
+    def _learn_tag(self, group: str) -> Steps[int]:
         """Learn a group's cluster tag, which any call reveals. From then on, a call that meets another tag fails."""
-        if not self._life(group):
+        if not self._cluster_tag(group):
             yield from call(group, Participant.read_items, [])
-        return self._life(group)
+        return self._cluster_tag(group)
 
-    def _remembering_life(self, group: str) -> Steps[int]:
+    def _intact_tag(self, group: str) -> Steps[int]:
         """The cluster tag of a group that has taken part in a transaction. Raises GroupReset if it was re-created and not repaired.
 
         An empty group does not know of its loss, and would reply that it has no such decision, or has no part to finish.
         """
-        life = yield from self._learn_life(group)
-        holdings = yield from with_cluster_tags({group: life}, _holdings(group))
+        cluster_tag = yield from self._learn_tag(group)
+        holdings = yield from with_cluster_tags({group: cluster_tag}, _holdings(group))
         if holdings is not None:
             check_open(holdings.is_restored, is_frozen=False)
             if not holdings.last_move:
                 raise reset(f"the group {group!r} has begun again empty, and has lost its part in a transaction")
-        return life
+        return cluster_tag
 
     def _read_again(self, reads: Mapping[str, Seen]) -> Steps[None]:
         """Raise Conflict unless reads that may predate a group's re-creation still hold.
@@ -489,7 +495,7 @@ class Coordinator:
             for group in sorted({owner for _, owner in places.ranges}.intersection(self._groups)):
                 other = yield from _holdings(group)
                 if other is not None and any(holder.decides == move.target for holder in other.prepared):
-                    yield from self._remembering_life(move.target)
+                    yield from self._intact_tag(move.target)
         return True
 
     def _generation(self) -> Steps[int]:
@@ -498,11 +504,11 @@ class Coordinator:
             return generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])
         return 0
 
-    def _check_same_store(self, places: Places, has_begun_again: bool) -> Steps[None]:
+    def _check_same_store(self, places: Places, was_recreated: bool) -> Steps[None]:
         """Raise GroupReset if the map that this client has used is lost, and no repair has followed. New clients may not see that."""
         is_lost = not places.ranges
         with suppress(NotActive):  # version 1 of the service cannot be repaired
-            is_lost = is_lost or (has_begun_again and not generation_of((yield from call(self._groups[0], Directory.inspect_places))[1]))
+            is_lost = is_lost or (was_recreated and not generation_of((yield from call(self._groups[0], Directory.inspect_places))[1]))
         if is_lost:
             raise reset(f"the group {self._groups[0]!r} has lost the map of the store that this client has used")
 

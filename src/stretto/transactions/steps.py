@@ -36,12 +36,12 @@ def unknown_group(group: str) -> ConfigurationError:
 
 
 class Ask(NamedTuple):
-    """A call of a method of a group's service. `life`: the tag that the group's cluster must have; 0 for any."""
+    """A call of a method of a group's service. `cluster_tag`: the tag that the group's cluster must have; 0 for any."""
 
     group: str
     method: Callable[..., Any]
     arguments: tuple[Any, ...]
-    life: int = 0
+    cluster_tag: int = 0
 
 
 class Pause(NamedTuple):
@@ -59,9 +59,9 @@ class Later(NamedTuple):
 Steps: TypeAlias = Generator[list[Ask] | Pause | Later, Any, T]
 
 
-def call(group: str, method: Callable[..., Any], *arguments: Any, life: int = 0) -> Steps[Any]:
+def call(group: str, method: Callable[..., Any], *arguments: Any, cluster_tag: int = 0) -> Steps[Any]:
     """One call. Raises the error with which it ended."""
-    [answer] = yield [Ask(group, method, arguments, life)]
+    [answer] = yield [Ask(group, method, arguments, cluster_tag)]
     if isinstance(answer, OutcomeUnknown):
         raise unavailable(group, answer) from answer
     if isinstance(answer, StrettoError):
@@ -69,7 +69,7 @@ def call(group: str, method: Callable[..., Any], *arguments: Any, life: int = 0)
     return answer
 
 
-def with_cluster_tags(lives: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
+def with_cluster_tags(cluster_tags: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
     """Pin the calls of these steps to the given cluster tags.
 
     Another user of a connection may switch it to a re-created group at any time.
@@ -81,4 +81,8 @@ def with_cluster_tags(lives: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
         except StopIteration as end:
             result: T = end.value
             return result
-        answers = yield [ask._replace(life=lives.get(ask.group, ask.life)) for ask in step] if isinstance(step, list) else step
+        answers = (
+            yield [ask._replace(cluster_tag=cluster_tags.get(ask.group, ask.cluster_tag)) for ask in step]
+            if isinstance(step, list)
+            else step
+        )

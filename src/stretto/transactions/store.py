@@ -182,7 +182,7 @@ class Store:
     def _start(self, ask: Ask) -> Future[Any]:
         """Begin a call. If it cannot be sent, the steps get that error too: only they know whether the transaction has happened."""
         try:
-            return self._groups[ask.group].in_life(ask.life).start(ask.method, *ask.arguments)
+            return self._groups[ask.group].in_life(ask.cluster_tag).start(ask.method, *ask.arguments)
         except StrettoError as error:
             failed = Future[Any]()
             failed.set_exception(error)

@@ -32,7 +32,7 @@ class Draft:
         self._coordinator = coordinator
         self._reads: dict[str, Seen] = {}
         self._writes: dict[str, bytes | None] = {}
-        self._lives, self._maps = coordinator.lives(), coordinator.maps
+        self._cluster_tags, self._maps = coordinator.cluster_tags(), coordinator.maps
         self._at_once: list[bool] = []  # for each read, of whichever thread: whether it saw one instant
         self._is_over = False
         self._pid = os.getpid()
@@ -98,6 +98,6 @@ class Draft:
         if self._pid != os.getpid():
             raise ClusterClosed("this transaction belongs to the parent process; begin another one in the child")
         if self._writes:
-            yield from self._coordinator.commit(self._reads, self._writes, self._lives, self._maps)
+            yield from self._coordinator.commit(self._reads, self._writes, self._cluster_tags, self._maps)
         else:
             yield from self._check_reads()

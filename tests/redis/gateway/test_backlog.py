@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from test_gateway_started_anew import Transport
+from test_gateway_recreated_cluster import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog

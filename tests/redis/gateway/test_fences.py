@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from oracle import Connection
-from test_gateway_started_anew import Transport
+from test_gateway_recreated_cluster import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.server import Gateway
