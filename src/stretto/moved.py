@@ -58,6 +58,7 @@ MODULES = {
     "stretto.simulation": "stretto.lab.simulation",
     "stretto.testbed": "stretto.lab.testbed",
     "stretto.torture": "stretto.lab.torture",
+    "stretto.transactions.mending": "stretto.transactions.repair",
     "stretto.verify": "stretto.lab.verify",
 }
 """Maps previous module names to current ones. A package's entry covers its submodules."""

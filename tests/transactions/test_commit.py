@@ -212,7 +212,7 @@ def test_repair_finishes_what_a_client_has_left_after_its_commit():
         client.act()
     world.clients.clear()
     assert any(group.read_holdings().prepared for group in world.groups.values())
-    world.run(world.coordinator(2).mend())
+    world.run(world.coordinator(2).repair())
     assert not any(group.read_holdings().prepared for group in world.groups.values())
     world.finish(world.begin("read a", "read m", "read t", process=3))
     assert not any(str(step).endswith("[]") for step in world.history[-1].steps)

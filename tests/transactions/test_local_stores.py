@@ -218,7 +218,7 @@ def restoring_first(world, before):
             machine.restore(backup)
             machine.restored(0)
             groups["first"].life += 1
-            Store(connect(world)).mend()
+            Store(connect(world)).repair()
         return world.perform(ask)
 
     groups, machine = connect(world), world.groups["first"]._machine
@@ -256,7 +256,7 @@ def test_a_commit_whose_record_was_lost_is_no_conflict(world, life, error):
         machine.restore(backup)
         machine.restored(0)
         groups["second"].life = 2
-        Store(connect(world)).mend()
+        Store(connect(world)).repair()
         return error("no answer")
 
     groups, machine = connect(world), world.groups["second"]._machine

@@ -118,12 +118,12 @@ class Losses(World):
 
     def forgive_what_is_reported(self):
         program = Program(self)
-        for part in program.run(program.coordinator.mend(dry_run=True)).ranges:
+        for part in program.run(program.coordinator.repair(dry_run=True)).ranges:
             self._forgive(key for key in KEYS if part.as_of != "now" and is_within(key, part.start, part.stop))
 
-    def mend(self):
+    def repair(self):
         program = Program(self)
-        program.run(program.coordinator.mend(lost=True))
+        program.run(program.coordinator.repair(lost=True))
 
     def appending(self, coordinator, keys, only_reads):
         number, draft, lists = next(self.numbers), Draft(coordinator), {}
@@ -167,14 +167,14 @@ def walk(seed):
             for lost in random.choice([[name], [name], [name], names]):
                 world.lose(lost, random.choice([None, random.choice(backups[lost] or [None])]))
         else:
-            task = program.begin(program.coordinator.mend(lost=True))
+            task = program.begin(program.coordinator.repair(lost=True))
         if task is not None:
             with suppress(Conflict, GroupReset, GroupUnavailable, OutcomeUnknown):
                 for _ in range(random.choice([200, random.randrange(30)])):
                     if not task.is_over:
                         task.time_out() if random.random() < 0.01 else task.step()
                 tasks += [task] * (not task.is_over)
-    world.mend()
+    world.repair()
     world.check()
 
 
@@ -222,7 +222,7 @@ def test_an_interrupted_move_is_not_finished_to_a_group_that_has_lost_its_keys(w
     world.lose("third")
     with pytest.raises(GroupReset):
         Program(world).append("t").end()
-    world.mend()
+    world.repair()
     world.check()
 
 
@@ -253,7 +253,7 @@ def test_a_client_that_only_reads_does_not_mix_two_stores(world):
     draft = Draft(program.coordinator)
     program.run(draft._read(["a"]))
     recreate(world)
-    world.mend()
+    world.repair()
     with pytest.raises(GroupUnavailable):
         program.run(draft._read(["m"]))
     program.run(draft._read(["m"]))
@@ -265,7 +265,7 @@ def test_a_commit_that_a_repair_has_given_up_is_not_acknowledged(world):
     backup = world.backup("second")
     paused = Program(world).append("a", "m").until("finish_transaction")
     world.lose("second", backup)
-    world.mend()
+    world.repair()
     with pytest.raises(OutcomeUnknown):
         paused.end()
 
@@ -276,7 +276,7 @@ def test_a_move_takes_no_range_out_of_nothing_if_the_map_is_lost_just_before_it_
     with pytest.raises(GroupUnavailable):
         paused.end()
     assert world.groups["first"].read_places().move is None
-    world.mend()
+    world.repair()
     world.check()
 
 
@@ -315,7 +315,7 @@ def test_running_client_forgets_its_map_when_a_group_is_recreated(world):
         world.lose(group)
     hashing.coordinator._splits = None
     hashing.run(hashing.coordinator.move("", None, "first"))
-    world.mend()
+    world.repair()
     with pytest.raises(GroupUnavailable):
         running.append("a").end()
     running.append("a").end()
@@ -330,7 +330,7 @@ def test_a_client_that_has_only_read_places_no_key_by_the_map_of_a_previous_stor
         world.lose(group)
     hashing.coordinator._splits = None
     hashing.append(key).end()
-    world.mend()
+    world.repair()
     for _ in world.groups:
         with suppress(GroupUnavailable):
             running.append(key).end()
@@ -340,21 +340,21 @@ def test_a_client_that_has_only_read_places_no_key_by_the_map_of_a_previous_stor
 
 def test_a_repair_needs_consent_for_a_group_that_began_empty_after_it_had_looked(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend()).until("freeze_places")
+    paused = program.begin(program.coordinator.repair()).until("freeze_places")
     backup = world.backup("third")
     world.lose("third")
     with pytest.raises(StrettoError, match="no group owns some keys"):
         paused.end()
     world.lose("third", backup)
-    world.mend()
+    world.repair()
     assert Program(world).append("t").end()["t"]
 
 
 def test_a_range_that_moves_while_a_repair_looks_shows_no_group_that_was_left_out(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend()).until("read_holdings")
+    paused = program.begin(program.coordinator.repair()).until("read_holdings")
     paused.step()
-    world.mend()
+    world.repair()
     Program(world).move("", "m", "third").end()
     assert {part.as_of for part in paused.end().ranges} == {"now"}
 
@@ -362,7 +362,7 @@ def test_a_range_that_moves_while_a_repair_looks_shows_no_group_that_was_left_ou
 @pytest.mark.parametrize("dry_run", [False, True])
 def test_ranges_that_move_while_a_repair_looks_are_not_taken_for_empty(world, dry_run):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend(dry_run=dry_run)).until("read_holdings")
+    paused = program.begin(program.coordinator.repair(dry_run=dry_run)).until("read_holdings")
     paused.step()
     for start, stop in ("mn", "no"):
         Program(world).move(start, stop, "first").end()
@@ -371,7 +371,7 @@ def test_ranges_that_move_while_a_repair_looks_are_not_taken_for_empty(world, dr
 
 def test_a_repair_says_so_if_ranges_move_during_all_its_looks(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend())
+    paused = program.begin(program.coordinator.repair())
     with pytest.raises(StrettoError, match="ranges keep moving"):  # noqa: PT012
         for number in range(100, 200):
             paused.until("read_holdings").step()
@@ -383,7 +383,7 @@ def test_a_repair_says_so_if_ranges_move_during_all_its_looks(world):
 
 def test_a_chunk_that_leaves_after_a_repair_has_looked_is_unchanged(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend()).until("freeze_places")
+    paused = program.begin(program.coordinator.repair()).until("freeze_places")
     Program(world).move("b", "c", "third").until("take_range")
     assert {part.as_of for part in paused.end().ranges} == {"now"}
     assert Program(world).append("b").end()["b"]
@@ -396,14 +396,14 @@ def test_a_chunk_on_its_way_is_not_taken_for_lost(world, options, is_locked):
         Program(world).append("b", "m").until("commit_transaction")
     Program(world).move("b", "c", "third").until("give_range").step()
     program = Program(world)
-    assert {part.as_of for part in program.run(program.coordinator.mend(**options)).ranges} == {"now"}
+    assert {part.as_of for part in program.run(program.coordinator.repair(**options)).ranges} == {"now"}
     assert Program(world).append("b").end()["b"]
 
 
 @pytest.mark.parametrize("looked", range(11))
 def test_a_chunk_that_arrives_while_a_repair_looks_is_not_taken_for_lost(world, looked):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend(dry_run=True))
+    paused = program.begin(program.coordinator.repair(dry_run=True))
     paused.step()
     paused.step()
     moving = Program(world).move("m", "n", "first").until("take_range")
@@ -425,12 +425,12 @@ def test_a_chunk_whose_target_has_lost_it_is_not_taken_for_one_on_its_way(world,
     world.lose("third", None if is_empty else backup)
     program = Program(world)
     with pytest.raises(StrettoError, match="before 'u': in first, as of the move"):
-        program.run(program.coordinator.mend())
+        program.run(program.coordinator.repair())
 
 
 def test_a_repair_needs_consent_for_a_loss_that_another_thread_has_found(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend()).until("freeze_places")
+    paused = program.begin(program.coordinator.repair()).until("freeze_places")
     world.lose("third")
     program.known.update(world.cluster_tags)
     with pytest.raises(StrettoError, match="no group owns some keys"):
@@ -476,7 +476,7 @@ def test_a_running_client_takes_no_new_store_for_the_one_that_it_has_used(world,
     for _ in range(2):
         with pytest.raises(GroupReset):
             running.append("a").end()
-    world.mend()
+    world.repair()
     running.append("a").end()
 
 
@@ -500,7 +500,7 @@ def test_no_transaction_is_given_up_on_the_word_of_a_group_that_has_lost_its_dec
     with pytest.raises(GroupReset):
         (program.append("a", only_reads=True) if need == "read" else program.move("a", "b", "third")).end()
     world.lose("second", newest)
-    world.mend()
+    world.repair()
     assert Program(world).append("a").end()["a"] == whole
 
 
@@ -513,7 +513,7 @@ def test_a_group_that_began_empty_gets_no_keys_while_others_wait_for_its_decisio
     with pytest.raises(GroupReset):
         Program(world).move("m", "t", "second").end()
     world.lose("second", backup)
-    world.mend()
+    world.repair()
     assert Program(world).append("a").end()["a"] == whole
 
 
@@ -527,7 +527,7 @@ def test_a_decision_is_not_forgotten_on_the_word_of_a_group_that_began_empty(wor
     running.append("m").end()
     world.finish()  # in the background, it resends old decisions to the groups
     world.lose("third", backup)
-    assert running.run(running.coordinator.mend()).given_up == 0
+    assert running.run(running.coordinator.repair()).given_up == 0
 
 
 def walk_while_empty(seed):
@@ -564,7 +564,7 @@ def walk_while_empty(seed):
     go_on()
     world.lose(lost, backup)
     answered = {key: set(numbers) for key, numbers in world.answered.items()}
-    world.mend()
+    world.repair()
     lists = Program(world).append(*KEYS).end()
     assert all(answered[key] <= set(lists[key]) for key in KEYS), seed
     assert all(len({number in lists[key] for key in keys}) == 1 for number, keys in written), seed
@@ -585,7 +585,7 @@ def test_a_slow_commit_succeeds_only_if_a_group_that_it_has_only_read_has_kept_i
     world.rest(1)
     if is_restored:
         world.lose("second", backup)
-        world.mend()
+        world.repair()
     with pytest.raises(OutcomeUnknown, match="'second' has not confirmed") if is_restored else nullcontext():
         task.end()
 
@@ -604,7 +604,7 @@ def test_a_running_client_finds_the_keys_of_a_retired_group(used, reads):
     program = Program(world)
     program.append(used).end()
     Program(world).move("t", None, "second").end()
-    world.mend()
+    world.repair()
     without_groups(program, "third")
 
     def call():
@@ -636,7 +636,7 @@ def test_a_read_of_a_lost_value_fails_although_its_key_has_moved_with_the_same_v
     draft = Draft(program.coordinator)
     program.run(draft._read([key]))
     world.lose("second", backup)
-    world.mend()
+    world.repair()
     Program(world).move("m", "t", "third").end()
     program.run(program.coordinator.read_places())
     draft[key] = 3

@@ -14,8 +14,8 @@ A `Store` is made of clusters, each a group of replicas with a part of the keys:
 from stretto.services.combine import combine
 from stretto.transactions.async_store import AsyncStore, AsyncTransaction
 from stretto.transactions.directory import Directory, Places
-from stretto.transactions.mending import Mended, MendedRange
 from stretto.transactions.participant import Conflict, Participant
+from stretto.transactions.repair import Mended, MendedRange
 from stretto.transactions.resets import GroupReset
 from stretto.transactions.steps import GroupUnavailable
 from stretto.transactions.store import Store, Transaction

@@ -16,8 +16,8 @@ from stretto.client.calls import other_cluster
 from stretto.core.errors import StrettoError
 from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
-from stretto.transactions.mending import Mended
 from stretto.transactions.participant import Conflict
+from stretto.transactions.repair import Mended
 from stretto.transactions.steps import Ask, Groups, Later, Pause, Steps
 from stretto.transactions.transaction import BadTransaction, Draft
 
@@ -97,7 +97,7 @@ class AsyncStore:
 
     async def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
         """See `Store.repair`."""
-        return await self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
+        return await self._run(self._coordinator.repair(lost=lost, dry_run=dry_run, by_hash=by_hash))
 
     mend = repair  # the previous name
 

@@ -18,9 +18,9 @@ from typing import Any, TypeAlias
 
 from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, NotPermitted, OutcomeUnknown, SessionExpired, StrettoError
 from stretto.transactions.directory import Directory, Move, Places
-from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
+from stretto.transactions.repair import Mended, repair
 from stretto.transactions.resets import GroupReset, check_open, first_number, generation_of, reset
 from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, unavailable, unknown_group, with_cluster_tags
 
@@ -33,7 +33,7 @@ _MAX_PAUSES = 150
 """The maximum number of pauses that a transaction makes before it ends with an error."""
 _HELPED_AFTER = 4
 """The number of pauses for a moving range before this client finishes the move itself."""
-_MENDED_AFTER_S = 0.1
+_MIN_REPAIR_S = 0.1
 """A lower bound on the time to re-create and repair a group, in seconds."""
 
 
@@ -231,8 +231,8 @@ class Coordinator:
             with suppress(StrettoError):
                 yield from self._read_map()
 
-    def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
-        """See `stretto.transactions.mending`. The repair restarts if a group has lost this client's session, as after a restore.
+    def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
+        """See `stretto.transactions.repair`. The repair restarts if a group has lost this client's session, as after a restore.
 
         Once all groups are frozen, such a loss has an error of its own: a second attempt could not report what the first has changed.
         """
@@ -242,8 +242,8 @@ class Coordinator:
             for group in () if dry_run else self._groups:  # so the groups that are frozen are the ones that were inspected
                 with suppress(GroupReset):
                     yield from self._learn_tag(group)
-            mending = mend(self._groups, by_hash, self._random, has_splits=self._splits is not None, lost=lost, dry_run=dry_run)
-            return (yield from with_cluster_tags(self.cluster_tags(), mending))
+            unpinned = repair(self._groups, by_hash, self._random, has_splits=self._splits is not None, lost=lost, dry_run=dry_run)
+            return (yield from with_cluster_tags(self.cluster_tags(), unpinned))
 
         for _ in self._groups:
             try:
@@ -279,9 +279,9 @@ class Coordinator:
         cluster_tags = {}
         for group in (self._groups[0], move.source or move.target, move.target):
             cluster_tags[group] = yield from self._learn_tag(group)
-        return (yield from with_cluster_tags(cluster_tags, self._hand_over(move)))
+        return (yield from with_cluster_tags(cluster_tags, self._transfer(move)))
 
-    def _hand_over(self, move: Move) -> Steps[Piece | None]:
+    def _transfer(self, move: Move) -> Steps[Piece | None]:
         """The steps of `_complete`. No group may be re-created between them: it may have acknowledged writes to the chunk before."""
         if not (yield from self._is_under_way(move)):
             return None
@@ -378,11 +378,11 @@ class Coordinator:
             return decides, holder
         if unfinished is not None:
             yield Later(self._finish_old(unfinished, decides))
-        if abs(self._now_s() - began_s) <= _MENDED_AFTER_S:  # else a group may have lost the locks on what was only read
+        if abs(self._now_s() - began_s) <= _MIN_REPAIR_S:  # else a group may have lost the locks on what was only read
             cluster_tags = {group: cluster_tags[group] for group in others if parts[group][1]}
         if cluster_tags:
             yield from self._confirm(transaction, cluster_tags)
-            if abs(self._now_s() - began_s) > _MENDED_AFTER_S:  # a repair gives the other parts up if the record was lost
+            if abs(self._now_s() - began_s) > _MIN_REPAIR_S:  # a repair gives the other parts up if the record was lost
                 yield from self._confirm(transaction, {decides: cluster_tag})
         if others:
             yield Later(self._finish(transaction, [group for group in others if group not in cluster_tags], decides))
@@ -534,10 +534,10 @@ class Coordinator:
         """Raise GroupReset if a group that the map does not name has keys from before the last repair: other clients may still use it."""
         unnamed = [group for group in self._groups[1:] if all(owner != group for _, owner in places.ranges)]
         with suppress(NotActive, GroupUnavailable):  # no transaction needs these groups
-            mended_at = first_number((yield from self._generation())) if unnamed else 0
-            for group in unnamed if mended_at else ():
+            repaired_at = first_number((yield from self._generation())) if unnamed else 0
+            for group in unnamed if repaired_at else ():
                 holdings = yield from call(group, Participant.read_holdings)
-                if holdings.owned and holdings.last_move < mended_at:
+                if holdings.owned and holdings.last_move < repaired_at:
                     raise reset(f"the last mending has left out the group {group!r}, which has keys")
 
     def _check_map_not_behind(self, groups: Iterable[str]) -> Steps[None]:

@@ -36,7 +36,7 @@ class Places(msgspec.Struct, frozen=True):
 
 
 class Directory(Service):
-    """The map of the groups. Version 2 adds the operations for `stretto.transactions.mending`."""
+    """The map of the groups. Version 2 adds the operations for `stretto.transactions.repair`."""
 
     errors = (GroupReset,)
     version = 2
@@ -108,14 +108,14 @@ class Directory(Service):
     def mend_place(self, generation: int, start: str, stop: str | None, group: str, by_hash: bool) -> None:
         """Assign a range to a group during a repair."""
         self.allow_growth()
-        self.__check_mending(generation)
+        self.__check_repair(generation)
         self.places_by_hash.value = by_hash
         assign(self.places, start, stop, group)
 
     @operation(since=2)
     def open_places(self, generation: int) -> None:
         """The store is repaired. A move that was under way is over, and the next ones are of this generation."""
-        self.__check_mending(generation)
+        self.__check_repair(generation)
         self.move.value = None
         self.moves_begun.value = first_number(generation)
         self.places_restored.value = self.places_frozen.value = False
@@ -127,5 +127,5 @@ class Directory(Service):
         if self.version >= 2:
             check_open(self.places_restored.value or self.moves_begun.value < 0, self.places_frozen.value)
 
-    def __check_mending(self, generation: int) -> None:
+    def __check_repair(self, generation: int) -> None:
         check_repair(generation, self.places_generation.value if self.places_frozen.value else -1)

@@ -138,7 +138,7 @@ class Holdings(msgspec.Struct, frozen=True):
 
 
 class Participant(Service):
-    """The keys of one group. Version 2 adds the operations for `stretto.transactions.mending`."""
+    """The keys of one group. Version 2 adds the operations for `stretto.transactions.repair`."""
 
     errors = (Conflict, NotHere, GroupReset)
     version = 2
@@ -322,7 +322,7 @@ class Participant(Service):
     def keep_range(self, generation: int, start: str, stop: str | None) -> None:
         """Own a range to which no group has a better claim, and restore its items from the chunk that was given away last."""
         self.allow_growth()
-        self.__check_mending(generation)
+        self.__check_repair(generation)
         assign(self.items_owned, start, stop, _HERE)
         for key, item in (self.piece_given.value or _nothing(0)).items or ():
             if is_within(key, start, stop):
@@ -332,7 +332,7 @@ class Participant(Service):
     def drop_range(self, generation: int, start: str, stop: str | None) -> bool:
         """Drop the first keys of a range to which another group has a better claim. Returns whether some are left."""
         self.allow_growth()
-        self.__check_mending(generation)
+        self.__check_repair(generation)
         keys = [key for key, _ in self.stored_items.range(start, stop, limit=_MAX_DROPPED + 1)]
         has_more = len(keys) > _MAX_DROPPED
         assign(self.items_owned, start, keys.pop() if has_more else stop, "")
@@ -344,7 +344,7 @@ class Participant(Service):
     def open_items(self, generation: int) -> None:
         """The group is repaired. It ignores the steps of earlier moves, and gives no version again that a lost value may have had."""
         self.allow_growth()
-        self.__check_mending(generation)
+        self.__check_repair(generation)
         number = first_number(generation)
         self.piece_given.value, self.piece_taken.value = _nothing(number), number
         self.items_version.value = self.items_deleted.value = max(self.items_version.value + 1, number)
@@ -371,7 +371,7 @@ class Participant(Service):
     def __is_restored(self) -> bool:
         return self.items_restored.value or self.piece_taken.value < 0
 
-    def __check_mending(self, generation: int) -> None:
+    def __check_repair(self, generation: int) -> None:
         check_repair(generation, self.items_generation.value if self.items_frozen.value else -1)
 
     # Helpers

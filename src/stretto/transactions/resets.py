@@ -1,4 +1,4 @@
-"""Helpers for groups and clients that deal with a re-created group; see `stretto.transactions.mending`."""
+"""Helpers for groups and clients that deal with a re-created group; see `stretto.transactions.repair`."""
 
 from __future__ import annotations
 

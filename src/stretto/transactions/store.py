@@ -17,8 +17,8 @@ from stretto.core.errors import ClusterClosed, StrettoError
 from stretto.transactions.background import Background
 from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
-from stretto.transactions.mending import Mended
 from stretto.transactions.participant import Conflict
+from stretto.transactions.repair import Mended
 from stretto.transactions.steps import Ask, Groups, Later, Pause, Steps
 from stretto.transactions.transaction import MISSING, BadTransaction, Draft
 
@@ -138,7 +138,7 @@ class Store:
         If keys would become empty, or as old as their last move, this raises StrettoError and changes nothing, unless `lost` accepts that.
         `by_hash` says how the store was spread; by default, the map and the keys show that, or else this store's `splits`.
         """
-        return self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
+        return self._run(self._coordinator.repair(lost=lost, dry_run=dry_run, by_hash=by_hash))
 
     mend = repair  # the previous name
 

@@ -75,8 +75,8 @@ class Groups(World):
     def shift(self, key, group, most=10_000):
         self.take(self.client().move(key, chr(ord(key) + 1), group), most)
 
-    def mend(self, most=10_000):
-        return self.take(self.client().mend(lost=True), most)
+    def repair(self, most=10_000):
+        return self.take(self.client().repair(lost=True), most)
 
     def owners(self, key):
         return [name for name, group in self.groups.items() if group.read_holdings().owns(key)]
@@ -104,7 +104,7 @@ def test_a_group_begins_with_its_backup_after_a_range_has_moved(groups, lost, va
     for attempt in (lambda: groups.read("b"), lambda: groups.write(b=3), lambda: groups.shift("m", "third")):
         with pytest.raises(GroupReset, match=r"has begun again with a backup.*stretto store mend"):
             attempt()
-    assert groups.mend().ranges[:3] == tuple(MendedRange(*part) for part in ranges)
+    assert groups.repair().ranges[:3] == tuple(MendedRange(*part) for part in ranges)
     for target in ("second", "first", "third", "second"):
         assert groups.read("a", "b", "m") == values
         groups.shift("b", target)
@@ -119,22 +119,22 @@ def test_of_two_backups_the_one_after_the_move_wins(groups, earlier, later):
     groups.write(b=2)
     groups.lose(later, groups.backup(later))
     groups.lose(earlier, before)
-    groups.mend()
+    groups.repair()
     assert (groups.owners("b"), groups.read("b")) == ([later], [2])
 
 
 def test_a_healthy_group_wins_against_a_backup_of_a_history_that_was_given_up(groups):
     """If all groups go back, none remembers the last generation, so the next may be a lower one."""
     before = {name: groups.backup(name) for name in groups.groups}
-    groups.mend()
+    groups.repair()
     groups.shift("b", "second")
     given_up = groups.backup("second")
     for name, backup in before.items():
         groups.lose(name, backup)
-    groups.mend()
+    groups.repair()
     groups.write(b=2)
     groups.lose("second", given_up)
-    groups.mend()
+    groups.repair()
     assert (groups.owners("b"), groups.read("b")) == (["first"], [2])
 
 
@@ -165,7 +165,7 @@ def test_a_group_that_began_empty_is_noticed_at_once(groups):
     for attempt in (lambda: groups.take(groups.writing(t=2), most=20), lambda: groups.shift("t", "first")):
         with pytest.raises(GroupReset, match="lacks keys that the map gives it"):
             attempt()
-    assert groups.mend().ranges[-1] == MendedRange("t", None, "third", "empty")
+    assert groups.repair().ranges[-1] == MendedRange("t", None, "third", "empty")
     groups.write(u=2)
     assert groups.read("a", "m", "t", "u") == [1, 1, None, 2]
 
@@ -179,7 +179,7 @@ def test_lost_map_is_not_recreated_over_groups_that_have_keys(splits):
     with pytest.raises(GroupReset, match="'first' has lost the map"):
         groups.read("t")
     groups.splits = SPLITS if splits is None else None  # the keys show how the store is spread, whatever the client says
-    groups.mend()
+    groups.repair()
     assert 0 < groups.read(*keys).count(1) == kept
 
 
@@ -191,7 +191,7 @@ def test_a_map_that_went_back_unnoticed_moves_nothing(groups):
     groups.groups["first"]._machine.restore(older)
     with pytest.raises(GroupReset, match="an older one than 'second' knows"):
         groups.shift("b", "second")
-    groups.mend()
+    groups.repair()
     groups.shift("b", "second")
     assert groups.read("b") == [1]
 
@@ -206,7 +206,7 @@ def test_a_transaction_that_was_decided_is_finished_and_another_is_given_up(grou
     while (step := paused.send(answers))[0].method.__name__ != "commit_transaction":
         answers = [groups.perform(ask) for ask in step]
     groups.lose("first", groups.backup("first"))
-    assert groups.mend().given_up == 1
+    assert groups.repair().given_up == 1
     with pytest.raises(Conflict):
         groups.take(paused, answers=[groups.perform(ask) for ask in step])
     assert groups.read("m", "t", "o", "u") == [2, 2, None, None]
@@ -219,7 +219,7 @@ def test_a_value_that_was_lost_does_not_lend_its_version_to_a_later_one(groups):
     draft = Draft(groups.client())
     groups.take(draft._read(["m"]))
     groups.lose("second", backup)
-    groups.mend()
+    groups.repair()
     for _ in range(4):
         groups.write(m="other")
         with pytest.raises(Conflict):
@@ -230,10 +230,10 @@ def test_an_earlier_client_that_repairs_is_fenced_off(groups):
     backup = groups.backup("first")
     groups.shift("b", "second")
     groups.lose("first", backup)
-    slow, answers = groups.client().mend(lost=True), None
+    slow, answers = groups.client().repair(lost=True), None
     while (step := slow.send(answers))[0].method.__name__ != "drop_range":
         answers = [groups.perform(ask) for ask in step]
-    groups.mend()
+    groups.repair()
     groups.shift("b", "first")
     with pytest.raises(GroupReset, match="ended halfway: another client has begun to mend"):
         groups.take(slow, answers=[groups.perform(ask) for ask in step])
@@ -246,7 +246,7 @@ def test_a_large_range_is_dropped_in_chunks(groups, monkeypatch):
     backup = groups.backup("first")
     groups.shift("b", "second")
     groups.lose("first", backup)
-    groups.mend()
+    groups.repair()
     assert list(groups.groups["first"]._machine.service.stored_items) == ["a"]
 
 
@@ -255,20 +255,20 @@ def test_a_large_range_is_dropped_in_chunks(groups, monkeypatch):
 )
 def test_nothing_is_frozen_if_the_groups_are_named_wrongly(groups, names, reason):
     with pytest.raises(ConfigurationError, match=reason):
-        groups.take(Coordinator(names, None, Random(0)).mend())
+        groups.take(Coordinator(names, None, Random(0)).repair())
     assert groups.read("a", "m", "t") == [1, 1, 1]
 
 
 def test_an_empty_group_stands_in_for_a_retired_one_that_a_restored_map_names(groups):
     backup = groups.backup("first")
     groups.take(groups.client().move("t", None, "second"))
-    groups.mend()
+    groups.repair()
     groups.write(t=2)
     groups.lose("first", backup)
     with pytest.raises(ConfigurationError, match="begin an empty one"):
-        groups.take(Coordinator(("first", "second"), None, Random(0)).mend())
+        groups.take(Coordinator(("first", "second"), None, Random(0)).repair())
     groups.lose("third")
-    assert "third" not in {part.group for part in groups.take(groups.client().mend()).ranges}
+    assert "third" not in {part.group for part in groups.take(groups.client().repair()).ranges}
     assert groups.read("a", "m", "t") == [1, 1, 2]
 
 
@@ -288,7 +288,7 @@ def test_groups_of_the_first_version_work_and_their_backups_are_repaired(service
     groups.shift("b", "second")
     groups.write(b=2)
     with pytest.raises(StrettoError, match="still runs version 1"):
-        groups.mend()
+        groups.repair()
     with pytest.raises(NotActive):
         groups.groups["first"].read_holdings()
     groups.lose("first", backup)
@@ -296,7 +296,7 @@ def test_groups_of_the_first_version_work_and_their_backups_are_repaired(service
         group._machine.change_version(2, 0, 0)
     with pytest.raises(GroupReset):
         groups.read("b")
-    groups.mend()
+    groups.repair()
     assert groups.read("a", "b") == [1, 2]
 
 
@@ -322,13 +322,13 @@ def walk(seed):
                     safe = {key: last for key, last in safe.items() if any(held.owns(key) and not held.is_restored for held in others)}
                     groups.lose(lost, random.choice([None, *backups[lost]]))
                 for _ in range(random.randrange(3)):
-                    groups.mend(most=random.randrange(40))
+                    groups.repair(most=random.randrange(40))
                     backups[name].append(groups.backup(name))
                     with suppress(GroupReset):
                         assert key not in safe or groups.read(key) == [safe[key]], f"walk({seed})"
                 if random.random() < 0.8:
                     break
-            groups.mend()
+            groups.repair()
             places = groups.groups["first"].read_places()
             for key in KEYS:
                 assert groups.owners(key) == [[owner for bound, owner in places.ranges if bound <= key][-1]], f"walk({seed})"
@@ -347,23 +347,23 @@ def test_data_of_a_healthy_group_survives_any_losses_and_repairs(seeds):
 def test_a_dry_run_changes_nothing(groups):
     groups.lose("second")
     before = [groups.backup(name) for name in groups.groups]
-    planned = groups.take(groups.client().mend(dry_run=True))
+    planned = groups.take(groups.client().repair(dry_run=True))
     assert [groups.backup(name) for name in groups.groups] == before
-    assert planned == groups.mend()
+    assert planned == groups.repair()
 
 
 def test_the_keys_of_a_group_that_a_repair_left_out_are_not_dropped_by_the_next(groups):
     groups.lose("first")
     forgetful = Coordinator(["first", "second"], None, Random(0))
     with pytest.raises(StrettoError, match="nothing was changed, because no group owns some keys"):
-        groups.take(forgetful.mend())
-    groups.take(forgetful.mend(lost=True))
+        groups.take(forgetful.repair())
+    groups.take(forgetful.repair(lost=True))
     with pytest.raises(GroupReset, match="the last mending has left out the group 'third'"):
         groups.read("t")
     with pytest.raises(StrettoError, match="has left out the group 'third', and 'first' has its keys"):
-        groups.mend()
+        groups.repair()
     groups.lose("first", groups.backup("first"))
-    groups.mend()
+    groups.repair()
     assert groups.read("m", "t") == [1, 1]
 
 
@@ -372,7 +372,7 @@ def test_groups_whose_names_are_swapped_are_not_repaired(groups):
     with pytest.raises(GroupReset, match="stands for another group"):
         groups.read("m")
     with pytest.raises(ConfigurationError, match="named 'third' here is the group 'second'"):
-        groups.mend()
+        groups.repair()
     groups.groups["second"], groups.groups["third"] = groups.groups["third"], groups.groups["second"]
     assert groups.read("a", "m", "t") == [1, 1, 1]
 
@@ -399,7 +399,7 @@ def test_a_backup_has_its_part_of_every_transaction_that_was_acknowledged(groups
     groups.finish()
     assert groups.leftovers() == {}
     groups.lose(lost, backup)
-    groups.mend()
+    groups.repair()
     assert groups.read("a", "m", "t") == [2, 2, 2]
 
 
@@ -416,7 +416,7 @@ def test_a_client_that_was_connected_before_the_restore_repairs_at_once(groups, 
     for name in former:
         groups.lose(name, groups.backup(name))
     monkeypatch.setattr(groups, "perform", perform)
-    assert {part.as_of for part in groups.mend().ranges} == {"backup"}
+    assert {part.as_of for part in groups.repair().ranges} == {"backup"}
     assert groups.read("a", "m", "t") == [1, 1, 1]
 
 
@@ -429,8 +429,8 @@ def test_repair_without_map_and_keys_needs_by_hash(splits):
     groups.lose("first")
     groups.splits = None
     with pytest.raises(ConfigurationError, match="nothing was changed: the map is lost"):
-        groups.mend()
-    groups.take(groups.client().mend(lost=True, by_hash=splits is None))
+        groups.repair()
+    groups.take(groups.client().repair(lost=True, by_hash=splits is None))
     groups.take(running.commit({}, {"t": b"\x01"}))
     assert groups.read("t") == [1]
 
@@ -443,7 +443,7 @@ def test_a_store_with_keys_of_an_enum_stays_spread_by_hashes_without_its_map(pla
     groups.take(groups.client().move(hashed("m"), hashed("m") + "\0", "third"))
     groups.take(groups.client().commit({}, dict.fromkeys(keys, b"\x01")))
     groups.lose("first")
-    groups.take(groups.client().mend(lost=True, by_hash=None if plain else True))
+    groups.take(groups.client().repair(lost=True, by_hash=None if plain else True))
     assert groups.read(*keys) == [1] * len(keys)
 
 
@@ -451,7 +451,7 @@ def test_keys_that_look_hashed_stay_in_ranges_if_by_hash_is_false(groups):
     groups.take(groups.client().move("", None, "second"))
     groups.write(**{hashed("m"): 7})
     groups.lose("first")
-    groups.take(groups.client().mend(lost=True, by_hash=False))
+    groups.take(groups.client().repair(lost=True, by_hash=False))
     assert groups.read(hashed("m")) == [7]
 
 
@@ -462,14 +462,14 @@ def test_groups_of_stores_that_are_spread_in_different_ways_are_not_repaired_tog
     other.write(**dict.fromkeys(KEYS, 1))
     other.lose("first", by_range)
     with pytest.raises(ConfigurationError, match=r"by hash according to the keys of '\w+', but not according to the map"):
-        other.take(other.client().mend(lost=True, by_hash=by_hash))
+        other.take(other.client().repair(lost=True, by_hash=by_hash))
 
 
 def test_a_key_of_eight_zeros_is_not_taken_for_the_hash_of_the_empty_key(groups):
     groups.take(groups.client().move("", None, "second"))
     groups.write(**{"00000000": 7})
     groups.lose("first")
-    groups.mend()
+    groups.repair()
     assert groups.read("00000000") == [7]
 
 
@@ -477,7 +477,7 @@ def test_a_version_is_not_given_again_if_all_groups_go_back_twice(groups):
     def go_back_and_write(value):
         for name, backup in backups.items():
             groups.lose(name, backup)
-        groups.mend()
+        groups.repair()
         groups.write(m=value)
 
     backups = {name: groups.backup(name) for name in groups.groups}
@@ -492,11 +492,11 @@ def test_a_version_is_not_given_again_if_all_groups_go_back_twice(groups):
 def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_last_repair(groups):
     groups.take(groups.client().move("t", None, "second"))
     backups = {name: groups.backup(name) for name in ("first", "second")}
-    groups.mend()
+    groups.repair()
     groups.shift("t", "third")
     for name, backup in backups.items():
         groups.lose(name, backup)
-    groups.take(Coordinator(backups, None, Random(0)).mend())
+    groups.take(Coordinator(backups, None, Random(0)).repair())
     with pytest.raises(GroupReset, match="has left out the group 'third'"):
         groups.read("t")
 
@@ -504,12 +504,12 @@ def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_
 def test_a_group_that_was_added_after_a_repair_remembers_its_generation(groups):
     groups.take(groups.client().move("t", None, "second"))
     backups = {name: groups.backup(name) for name in ("first", "second")}
-    former = groups.mend().generation
+    former = groups.repair().generation
     groups.lose("third")
     groups.shift("t", "third")
     for name, backup in backups.items():
         groups.lose(name, backup)
-    assert groups.mend().generation > former
+    assert groups.repair().generation > former
 
 
 def run_until(client, method):
@@ -520,7 +520,7 @@ def run_until(client, method):
 def test_a_move_goes_on_with_a_chunk_that_a_repair_has_put_back(groups):
     moving = groups.move("b", "c", "third", process=1)
     run_until(moving, "take_range")
-    groups.mend()
+    groups.repair()
     groups.finish()
     assert (groups.owners("b"), groups.read("b")) == (["third"], [1])
 
@@ -554,7 +554,7 @@ def test_a_group_that_began_empty_during_a_move_gives_away_nothing_that_it_lost(
     with pytest.raises(GroupReset):
         groups.take(groups.client().move("", None, "first"))
     groups.lose("second", backup)
-    groups.mend()
+    groups.repair()
     assert groups.read("m") == [1]
 
 
@@ -566,9 +566,9 @@ def test_repair_does_not_choose_between_two_running_groups_that_own_a_key(groups
         earlier.setattr("stretto.transactions.coordinator._holdings", lambda group: iter(()))
         groups.write(b=7)
     with pytest.raises(StrettoError, match=r"spread anew beside .* its keys from 'b' on too; nothing was changed"):
-        groups.mend()
+        groups.repair()
     groups.lose("second", groups.backup("second"))
-    groups.mend()
+    groups.repair()
     assert groups.read("b") == [7]
 
 
@@ -576,11 +576,11 @@ def test_last_remaining_group_does_not_redistribute_its_keys(groups):
     """Without splits, that would be by hash, and hide them all."""
     groups.write(a=1, t=2)
     groups.take(groups.client().move("", None, "second"))
-    groups.mend()
+    groups.repair()
     groups.groups, groups.splits = {"second": groups.groups["second"]}, None
     with pytest.raises(GroupReset, match="'second' has lost the map"):
         groups.read("a")
-    groups.take(groups.client().mend())
+    groups.take(groups.client().repair())
     assert groups.read("a", "t") == [1, 2]
 
 
@@ -589,8 +589,8 @@ def test_a_move_during_a_repair_does_not_say_that_the_map_is_lost(groups, moving
     moving, answers = groups.client().move("b", "c", "second"), None
     for _ in range(moving_steps):
         answers = [groups.perform(ask) for ask in moving.send(answers)]
-    mending, told = groups.client().mend(), None
-    while (step := mending.send(told))[0].method.__name__ != "open_places":
+    repairer, told = groups.client().repair(), None
+    while (step := repairer.send(told))[0].method.__name__ != "open_places":
         told = [groups.perform(ask) for ask in step]
     with pytest.raises(GroupReset, match="the store is being mended"):
         groups.take(moving, answers=answers)

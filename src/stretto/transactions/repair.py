@@ -84,7 +84,7 @@ class _Claim(NamedTuple):
     as_of: AsOf
 
 
-def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_splits: bool, lost: bool, dry_run: bool) -> Steps[Mended]:
+def repair(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_splits: bool, lost: bool, dry_run: bool) -> Steps[Mended]:
     """Repair the store over these groups, the one with the map first. `by_hash`, `has_splits`: what the caller says of its spread.
 
     Without `lost`, refuse if no group owns some keys. With `dry_run`, only return the ranges as they would be. All calls to a group must
@@ -215,8 +215,8 @@ def _check_one_owner(holdings: Mapping[str, Holdings]) -> Steps[None]:
             new_now = yield from call(other, Participant.read_holdings)
             if (old_now.last_move, new_now.last_move) != (old.last_move, new.last_move):
                 continue  # the keys have moved between the two looks
-            is_mended = new.last_move >= first_number(old.generation + 1)
-            cause = "an earlier mending has left out" if is_mended else "the store was spread anew beside"
+            is_repaired = new.last_move >= first_number(old.generation + 1)
+            cause = "an earlier mending has left out" if is_repaired else "the store was spread anew beside"
             raise StrettoError(
                 f"{cause} the group {left_out!r}, and {other!r} has its keys from {min(common)!r} on too; nothing"
                 " was changed. Back up the group whose values of these keys are to go, let it begin again with that backup, and mend again"

@@ -5,7 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
-from test_mending import Groups, run_until
+from test_repair import Groups, run_until
 
 from local_groups import Client
 from stretto.core.errors import SessionExpired, StrettoError
@@ -19,15 +19,15 @@ def test_repair_takes_no_keys_back_from_an_added_group(steps, lost):
     groups = Groups()
     groups.take(groups.client().move("t", None, "second"))
     groups.write(a=1)
-    mending = Client(groups, Coordinator(["first", "second"], ["m"], Random(0)).mend(lost=lost))
+    repairer = Client(groups, Coordinator(["first", "second"], ["m"], Random(0)).repair(lost=lost))
     for _ in range(steps):
-        mending.act()
+        repairer.act()
     groups.shift("a", "third")
     groups.write(a=2)
     with suppress(StrettoError):
-        groups.finish(mending)
+        groups.finish(repairer)
     assert groups.owners("a") == ["third"]
-    groups.take(groups.client().mend())
+    groups.take(groups.client().repair())
     assert groups.read("a") == [2]
 
 
@@ -42,7 +42,7 @@ def test_repair_reports_the_reverted_range_whenever_its_session_expires():
 
         groups.perform = perform
         try:
-            report = "; ".join(map(str, groups.mend().ranges))
+            report = "; ".join(map(str, groups.repair().ranges))
         except GroupUnavailable as error:
             report = str(error)
         assert "in second, as of its backup" in report
@@ -57,12 +57,12 @@ def test_a_transaction_that_its_client_finishes_between_two_freezes_is_not_count
         answers = [groups.perform(ask) for ask in step]
     results = []
 
-    def mend():
-        results.append((yield from groups.client().mend()))
+    def repair():
+        results.append((yield from groups.client().repair()))
 
-    mending = Client(groups, mend())
-    run_until(mending, "freeze_items")
-    mending.act()
+    repairer = Client(groups, repair())
+    run_until(repairer, "freeze_items")
+    repairer.act()
     groups.take(writing, answers=[groups.perform(ask) for ask in step])
-    groups.finish(mending)
+    groups.finish(repairer)
     assert (results[0].given_up, groups.read("a", "t")) == (0, [2, 2])
