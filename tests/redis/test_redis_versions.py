@@ -93,11 +93,11 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
     assert b":1\r\n" in ask(b"EVAL", b"return 1", b"0")
 
 
-def answers_of(version, *turns):
+def answers_of(version, *batches):
     """The replies to requests of commands, a second after each other, and the messages that they have published."""
     machine, replies = ServiceMachine(RedisStore), b""
     machine.change_version(version, 0, 0)
-    for second, commands in enumerate(turns):
+    for second, commands in enumerate(batches):
         words = [command.encode().split() if isinstance(command, str) else command for command in commands]
         result, _ = machine.execute(encode(("run", [(0, 2, words)])), (1_800_000_000 + second) * 1_000_000_000, 1)
         replies = msgspec.msgpack.decode(result, type=list[Answer])[0].reply

@@ -72,7 +72,7 @@ _MESSAGE_BYTES = 100
 DatabaseNumber = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 Protocol = Annotated[int, msgspec.Meta(ge=2, le=3)]
 Command = Annotated[list[bytes], msgspec.Meta(min_length=1)]
-Turn = tuple[DatabaseNumber, Protocol, list[Command]]
+CommandBatch = tuple[DatabaseNumber, Protocol, list[Command]]
 """One client's command batch: its selected database, its RESP version, and the commands."""
 
 
@@ -141,18 +141,18 @@ class RedisStore(Service):
         self.last_forgotten = Cell[int](0)  # the number of a message
 
     @operation
-    def run(self, turns: list[Turn]) -> list[Answer]:
+    def run(self, turns: list[CommandBatch]) -> list[Answer]:
         """Execute the commands of clients one after the other. One that fails has an error as its reply, and does not stop the others."""
         self._begin(0)
         return self._take(turns)
 
     @query
-    def read(self, turns: list[Turn]) -> list[Answer]:
+    def read(self, turns: list[CommandBatch]) -> list[Answer]:
         """Do what `run` does, with commands that are all in READING."""
         self._set_out(0, is_reading=True)
         return self._take(turns)
 
-    def _take(self, turns: list[Turn]) -> list[Answer]:
+    def _take(self, turns: list[CommandBatch]) -> list[Answer]:
         answers = []
         left = ENOUGH_REPLY_BYTES
         for database, protocol, commands in turns:

@@ -39,8 +39,8 @@ class Cluster:
     def call(self, call: Sequence[Any], done: Callable[[Any], None]) -> None:
         self.calls.append((call[0], done))
 
-    def add_turn(self, turn: Sequence[Any], done: Callable[[Any], None]) -> None:
-        self.call(("run", *turn), done)
+    def add_batch(self, batch: Sequence[Any], done: Callable[[Any], None]) -> None:
+        self.call(("run", *batch), done)
 
     def answer(self, method: str, result: Any) -> None:
         """Reply to the oldest call of this method."""
@@ -106,10 +106,10 @@ def test_batch_without_a_result_does_not_consume_the_event(answer: Answer) -> No
         cluster = Cluster()
         client = blocked(cluster)
         cluster.answer("attempt", vain(5))
-        client.waiter.turn()
+        client.waiter.batch()
         cluster.events.note(6)
         cluster.answer("news", news(6))  # it is smaller than the reply to the batches, and comes first
-        client.waiter.on_turn(msgspec.msgpack.encode(answer))
+        client.waiter.on_batch_reply(msgspec.msgpack.encode(answer))
         assert cluster.names() == ["attempt"]
 
     asyncio.run(overtaken())

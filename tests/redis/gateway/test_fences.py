@@ -25,12 +25,12 @@ def connect(server):
         yield lambda: stack.enter_context(closing(Connection(server.port)))
 
 
-def at_once(client, *turns):
+def at_once(client, *batches):
     """Let the gateway take the commands of these connections without a break, in the order in which they have connected."""
-    for connection, *_ in turns:
+    for connection, *_ in batches:
         connection.call([b"PING"])
     client.client_pause(60_000)
-    for connection, *commands in turns:
+    for connection, *commands in batches:
         for command in commands:
             connection.send(command)
     for _ in range(3):

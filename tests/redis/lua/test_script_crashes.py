@@ -115,10 +115,10 @@ def test_deep_json_fails_alike_on_any_stack():
 
 
 def test_a_request_takes_effect_once_on_a_small_stack(monkeypatch):
-    turns = ["CONFIG SET notify-keyspace-events KA"], ["INCR n", "PUBLISH a b", "SELECT 1", "EVAL return(redis.call('INCR','n')) 0"]
-    expected = answers_of(RedisStore.version, *turns)
+    batches = ["CONFIG SET notify-keyspace-events KA"], ["INCR n", "PUBLISH a b", "SELECT 1", "EVAL return(redis.call('INCR','n')) 0"]
+    expected = answers_of(RedisStore.version, *batches)
     monkeypatch.setattr(c_stack, "MIN_BYTES", STACK_BYTES // 2)
-    assert answers_of(RedisStore.version, *turns) == expected
+    assert answers_of(RedisStore.version, *batches) == expected
 
 
 def test_a_library_that_keeps_a_pattern_function_is_guarded_in_every_call():

@@ -17,7 +17,7 @@ from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.gateway.backlog import Backlog
-from stretto.redis.gateway.coalescer import Done, Together
+from stretto.redis.gateway.coalescer import Coalescer, Done
 from stretto.redis.gateway.event_feed import Events
 from stretto.redis.gateway.liveness import Liveness
 from stretto.redis.gateway.pause import Pause
@@ -28,7 +28,7 @@ from stretto.services.service import ServiceCodec
 
 _CALL_BYTES = 64
 """The overhead of a call beyond its commands, in bytes."""
-_MIN_EARLY_TURNS = 24
+_MIN_EARLY_BATCHES = 24
 """The fewest command batches that are worth a request of their own before the loop iteration ends."""
 _SILENT_SECONDS = 5
 """The interval between warnings that the cluster is not replying, in seconds."""
@@ -69,7 +69,7 @@ class Backend:
         self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
         self.pause = Pause(on_unpause)
         self.events = Events(self.call, on_news, wants_news, self._subscribe)
-        self._together = {method: Together(method, self._submit, self.largest_command) for method in ("run", "read")}
+        self._together = {method: Coalescer(method, self._submit, self.largest_command) for method in ("run", "read")}
         self._host = host
         self._definition = definition
         self._connections = connections
@@ -90,17 +90,17 @@ class Backend:
             if call[0] not in QUERIES:  # writes leave in order: an earlier one may be of the same program, which has given it up
                 self._together["run"].send()
             return self._submit(call, done)
-        if together.count >= _MIN_EARLY_TURNS and 2 * together.count >= len(self._connections) and self._host.may_flush:
+        if together.count >= _MIN_EARLY_BATCHES and 2 * together.count >= len(self._connections) and self._host.may_flush:
             together.send()
             self._host.flush()  # the replicas execute the commands of one half of the clients while this process reads the other's
         return together.add(call[1:], done)
 
-    def add_turn(self, turn: Sequence[Any], done: Done) -> None:
+    def add_batch(self, batch: Sequence[Any], done: Done) -> None:
         """Append a command batch to the next `run`.
 
         Unlike `call`, this sends nothing early, so adjacent batches share a request if they fit.
         """
-        self._together["run"].add(turn, done)
+        self._together["run"].add(batch, done)
 
     def _probe(self, size: int) -> None:
         """Send an operation of at least `size` bytes, whose command fails."""

@@ -30,7 +30,7 @@ from stretto.redis.gateway.backend import Backend
 from stretto.redis.gateway.coalescer import Done
 from stretto.redis.resp.parser import Command
 from stretto.redis.resp.replies import NO_LIST, CommandError, encode
-from stretto.redis.store import Answer, Turn
+from stretto.redis.store import Answer, CommandBatch
 
 RETRY_SECONDS = 10.0
 """The interval after which a blocked command is always retried, in seconds: replicas unmark keys that are not requested again."""
@@ -140,9 +140,9 @@ class Waiting:
         else:
             self._backend.call(call, done)
 
-    def _bring(self, turn: Sequence[Any], done: Done) -> None:
+    def _bring(self, batch: Sequence[Any], done: Done) -> None:
         """Send a command batch, followed by the attempts of the clients that it may unblock. `done` is called after all of them."""
-        database, _, commands = turn
+        database, _, commands = batch
         waiters = dict.fromkeys(self.next_for(database, commands[-1]))
         outcomes: list[bytes | StrettoError] = []
 
@@ -155,16 +155,16 @@ class Waiting:
             outcomes.append(outcome)
             end()
 
-        def on_turn(waiter: Waiter, outcome: bytes | StrettoError) -> None:
+        def on_batch_reply(waiter: Waiter, outcome: bytes | StrettoError) -> None:
             if waiter.was_passed_over(outcome):
-                return self._backend.add_turn(waiter.turn(), partial(on_turn, waiter))
-            waiter.on_turn(outcome)
+                return self._backend.add_batch(waiter.batch(), partial(on_batch_reply, waiter))
+            waiter.on_batch_reply(outcome)
             del waiters[waiter]
             return end()
 
-        self._backend.add_turn(turn, on_own)
+        self._backend.add_batch(batch, on_own)
         for waiter in tuple(waiters):
-            self._backend.add_turn(waiter.turn(), partial(on_turn, waiter))
+            self._backend.add_batch(waiter.batch(), partial(on_batch_reply, waiter))
 
     def next_for(self, database: int, command: Command) -> list[Waiter]:
         """The waiting clients that are served first if this command brings an element: at most one for each element."""
@@ -270,8 +270,8 @@ class Waiter:
     def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
         self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
 
-    def turn(self) -> Turn:
-        """The command as a batch for `run`. `on_turn` handles the reply."""
+    def batch(self) -> CommandBatch:
+        """The command as a batch for `run`. `on_batch_reply` handles the reply."""
         self.is_trying, self.put_off = True, self.put_off or []
         self._client.note_sent()
         looking = [[b"LLEN", self.command[1]]] if self._moves else []
@@ -282,7 +282,7 @@ class Waiter:
         is_left = isinstance(outcome, bytes) and _decode(outcome).executed < 1 + self._moves
         return is_left and self._client.waiter is self and not self._client.has_gone
 
-    def on_turn(self, outcome: bytes | StrettoError) -> None:
+    def on_batch_reply(self, outcome: bytes | StrettoError) -> None:
         """Handle the reply to its batch."""
         places, self.put_off = self.put_off or [], None
         self._on_outcome(self._as_attempt(_decode(outcome)) if isinstance(outcome, bytes) else outcome)

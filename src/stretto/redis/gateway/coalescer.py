@@ -22,7 +22,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
-class Together:
+class Coalescer:
     """Coalesces the command batches that arrive in one loop iteration.
 
     `method`: the method of the store that takes them; `submit`: calls the store with a method and
@@ -34,37 +34,37 @@ class Together:
         self._submit = submit
         self._max_bytes = max_bytes
         self._bytes = 0
-        self._turns: list[tuple[msgspec.Raw, Done]] = []
+        self._batches: list[tuple[msgspec.Raw, Done]] = []
 
     @property
     def count(self) -> int:
         """The number of batches that have not been sent."""
-        return len(self._turns)
+        return len(self._batches)
 
-    def add(self, turn: Sequence[Any], done: Done) -> None:
+    def add(self, batch: Sequence[Any], done: Done) -> None:
         """Queue a command batch. `done` is called with its reply."""
-        encoded = _encode(turn)
-        if self._turns and self._bytes + len(encoded) > self._max_bytes:
+        encoded = _encode(batch)
+        if self._batches and self._bytes + len(encoded) > self._max_bytes:
             self.send()
-        if not self._turns:
+        if not self._batches:
             asyncio.get_running_loop().call_soon(self.send)
-        self._turns.append((msgspec.Raw(encoded), done))
+        self._batches.append((msgspec.Raw(encoded), done))
         self._bytes += len(encoded)
 
     def send(self) -> None:
         """Send the queued batches."""
-        turns, self._turns, self._bytes = self._turns, [], 0
-        if turns:  # else they have left already
-            self._submit((self._method, [turn for turn, _ in turns]), partial(self._on_outcome, turns))
+        batches, self._batches, self._bytes = self._batches, [], 0
+        if batches:  # else they have left already
+            self._submit((self._method, [batch for batch, _ in batches]), partial(self._on_outcome, batches))
 
-    def _on_outcome(self, turns: list[tuple[msgspec.Raw, Done]], outcome: bytes | StrettoError) -> None:
+    def _on_outcome(self, batches: list[tuple[msgspec.Raw, Done]], outcome: bytes | StrettoError) -> None:
         if isinstance(outcome, bytes):
-            for (_, done), answer in zip(turns, _decode(outcome), strict=True):
+            for (_, done), answer in zip(batches, _decode(outcome), strict=True):
                 done(bytes(answer))
-        elif isinstance(outcome, ApplicationError) and not isinstance(outcome, OperationSkipped) and len(turns) > 1:
+        elif isinstance(outcome, ApplicationError) and not isinstance(outcome, OperationSkipped) and len(batches) > 1:
             # Nothing was changed, and only the client that caused the error gets it. What an operator has skipped must not run again.
-            for turn, done in turns:
-                self._submit((self._method, [turn]), partial(self._on_outcome, [(turn, done)]))
+            for batch, done in batches:
+                self._submit((self._method, [batch]), partial(self._on_outcome, [(batch, done)]))
         else:
-            for _, done in turns:
+            for _, done in batches:
                 done(outcome)
