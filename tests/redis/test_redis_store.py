@@ -339,19 +339,19 @@ def test_the_state_is_read_in_chunks_while_it_changes() -> None:
     change(1_500)
     for _ in range(3):
         then, past, other = machine.snapshot(), machine.past(), newest(RedisStore)
-        kept, pieces = change(50), 0
+        kept, chunks = change(50), 0
         refill = other.refill()
         place: bytes | None = b""
         while place is not None:
             for undo in kept:
                 past.note(undo)
             kept = change(5)
-            piece, place = past.read(place, 1_000)
-            if piece:
-                refill.add(piece)
-                pieces += 1
+            chunk, place = past.read(place, 1_000)
+            if chunk:
+                refill.add(chunk)
+                chunks += 1
         refill.finish()
-        assert pieces > 10
+        assert chunks > 10
         assert other.snapshot() == then != machine.snapshot()
         call = encode_call("run", [(0, 2, [words("RPUSH", "li0", 1), words("HSET", "ha9", "f", 1), words("XADD", "st9", 5, "f", "v")])])
         _, undo = other.execute(call, 1_800_000_000_500_000_000, 1)
@@ -390,9 +390,9 @@ def test_values_of_every_size_are_read_while_they_change(kind, counts):
         machine.undo(undos.pop())
         place = b""
         while place is not None:
-            piece, place = past.read(place, 1_000)
-            if piece:
-                refill.add(piece)
+            chunk, place = past.read(place, 1_000)
+            if chunk:
+                refill.add(chunk)
         refill.finish()
         assert other.snapshot() == then, (count, len(value))
         for undo in reversed(undos):
@@ -416,9 +416,9 @@ def test_a_checkpoint_that_is_read_again_is_of_the_same_moment() -> None:
         other, place = newest(RedisStore), b""
         refill = other.refill()
         while True:
-            piece, following = past.read(place, 50)
-            if piece:
-                refill.add(piece)
+            chunk, following = past.read(place, 50)
+            if chunk:
+                refill.add(chunk)
                 if following is None:
                     break
                 place = following

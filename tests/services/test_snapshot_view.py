@@ -89,13 +89,13 @@ def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pyte
             undo = undos.pop()
             machine.undo(undo)
             past.forget(undo)
-        piece, following = past.read(place, room)
-        if piece:
+        chunk, following = past.read(place, room)
+        if chunk:
             twin: tuple[bytes, bytes | None] = (b"", b"")
             while not twin[0]:
                 twin = quiet_past.read(place, room)
-            assert (piece, following) == twin
-            refill.add(piece)
+            assert (chunk, following) == twin
+            refill.add(chunk)
         place = following
     assert other.snapshot() != then or then == ServiceMachine(Shelf).snapshot()
     refill.finish()
@@ -114,17 +114,17 @@ def test_chunks_that_are_read_in_steps_are_the_same(seed, monkeypatch):
     for step in (1 << 30, 2):
         monkeypatch.setattr("stretto.services.snapshot_view._AT_ONCE", min(step, 64))
         monkeypatch.setattr("stretto.services.snapshot_view._STEP", step)
-        past, places, pieces, waits = machine.past(), dict.fromkeys(rooms, b""), {room: [] for room in rooms}, 0
+        past, places, chunks, waits = machine.past(), dict.fromkeys(rooms, b""), {room: [] for room in rooms}, 0
         while places:
             if step == 2:
                 past.note(change(machine, random) or [])
             room = random.choice(list(places))
-            piece, places[room] = past.read(places[room], room)
-            pieces[room] += [(piece, places[room])] if piece else []
-            waits += not piece
+            chunk, places[room] = past.read(places[room], room)
+            chunks[room] += [(chunk, places[room])] if chunk else []
+            waits += not chunk
             if places[room] is None:
                 del places[room]
-        found.append((pieces, waits))
+        found.append((chunks, waits))
     assert found[0][0] == found[1][0]
     assert found[0][1] < found[1][1]
 
@@ -135,9 +135,9 @@ def test_invalid_cursors_and_chunks_are_refused() -> None:
         with pytest.raises(msgspec.DecodeError):
             machine.past().read(place, 100)
     senseless: list[Any] = [(1, [("nothing", [])]), (2, []), (1, [("map", [("x", 1)])])]
-    for piece in (b"", b"\xc1", *map(msgspec.msgpack.encode, senseless)):
+    for chunk in (b"", b"\xc1", *map(msgspec.msgpack.encode, senseless)):
         with pytest.raises(msgspec.DecodeError):
-            machine.refill().add(piece)
+            machine.refill().add(chunk)
 
 
 def test_any_other_machine_is_copied() -> None:
@@ -158,12 +158,12 @@ def test_any_other_machine_is_copied() -> None:
     assert isinstance(refill, CopyRefill)
     machine.text, other.text = b"later", b"other"
     place: bytes | None = b""
-    pieces = []
+    chunks = []
     while place is not None:
-        piece, place = past.read(place, 4)
-        pieces.append(piece)
-        refill.add(piece)
-    assert pieces == [b"0123", b"4567", b"89"]
+        chunk, place = past.read(place, 4)
+        chunks.append(chunk)
+        refill.add(chunk)
+    assert chunks == [b"0123", b"4567", b"89"]
     assert other.text == b"other"
     refill.finish()
     assert other.text == b"0123456789"

@@ -32,7 +32,7 @@ _PAGE = 500
 """The number of elements of a value that are read at once."""
 _TOO_LARGE = "ask for less at once"
 """The suffix of a gateway's error for an oversized page."""
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 """The bytes of elements that one command writes; the one that reaches them is its last."""
 _READ_BYTES = 1 << 18
 _DEFAULT_PORT = 6379
@@ -473,13 +473,13 @@ def _after(entry_id: bytes) -> bytes | None:
 
 def _filling(name: str, key: bytes, items: Iterable[bytes], together: int) -> Iterator[Command]:
     """Commands that add items to a value, each with some; `together`: how many make an element."""
-    piece: list[bytes] = []
+    chunk: list[bytes] = []
     size = 0
     for item in items:
-        piece.append(item)
+        chunk.append(item)
         size += len(item)
-        if size >= _PIECE_BYTES and len(piece) % together == 0:
-            yield (name, key, *piece)
-            piece, size = [], 0
-    if piece:
-        yield (name, key, *piece)
+        if size >= _CHUNK_BYTES and len(chunk) % together == 0:
+            yield (name, key, *chunk)
+            chunk, size = [], 0
+    if chunk:
+        yield (name, key, *chunk)

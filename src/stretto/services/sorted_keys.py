@@ -83,8 +83,8 @@ class OrderedKeys:
         last, high = (len(chunks) - 1, len(chunks[-1])) if stop is None else self._find(stop)
         places = range(first, last + 1)
         for place in reversed(places) if reverse else places:
-            piece = chunks[place][low if place == first else 0 : high if place == last else None]
-            yield from reversed(piece) if reverse else piece
+            chunk = chunks[place][low if place == first else 0 : high if place == last else None]
+            yield from reversed(chunk) if reverse else chunk
 
     def first(self, limit: int | None, start: Any = None, stop: Any = None) -> list[Any]:
         """The first `limit` keys of `span(start, stop)`. Mostly they are in one chunk, and a slice of it takes half the time."""

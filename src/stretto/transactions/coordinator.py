@@ -194,13 +194,13 @@ class Coordinator:
                         yield from self._check_as_on_map(group)
                     checked += unchecked
                 move = yield from self._begin_move(cluster_tag, start, stop, target)
-                piece = yield from self._complete(move)
+                chunk = yield from self._complete(move)
                 if (yield from self._generation()) != generation_of(move.number):  # a repair may have put the chunk back
                     continue
-                if piece is not None and (move.start, move.target) == (start, target):  # else it was an earlier move, not ours
-                    if piece.stop is None:
+                if chunk is not None and (move.start, move.target) == (start, target):  # else it was an earlier move, not ours
+                    if chunk.stop is None:
                         return
-                    start = piece.stop  # even if another client moves it back at once
+                    start = chunk.stop  # even if another client moves it back at once
 
     def read_places(self) -> Steps[Places]:
         """The map as it is now. A new store is spread over the groups first."""
@@ -285,18 +285,18 @@ class Coordinator:
         """The steps of `_complete`. No group may be re-created between them: it may have acknowledged writes to the chunk before."""
         if not (yield from self._is_under_way(move)):
             return None
-        piece: Piece | None = Piece(move.number, move.start, move.stop, items=())  # of a new store
+        chunk: Piece | None = Piece(move.number, move.start, move.stop, items=())  # of a new store
         waiting = Waiting(self._random)
         while move.source:
-            holder, piece = yield from call(move.source, Participant.give_range, move.number, move.start, move.stop)
+            holder, chunk = yield from call(move.source, Participant.give_range, move.number, move.start, move.stop)
             if holder is None:
                 break
             yield from self._overcome(move.source, holder, waiting)
-        if piece is None:
+        if chunk is None:
             return None
-        yield from call(move.target, Participant.take_range, piece)
-        yield from call(self._groups[0], Directory.end_move, move.number, piece.stop)
-        return piece
+        yield from call(move.target, Participant.take_range, chunk)
+        yield from call(self._groups[0], Directory.end_move, move.number, chunk.stop)
+        return chunk
 
     def _by_group(self, keys: Collection[str]) -> Steps[tuple[dict[str, dict[str, str]], dict[str, int]]]:
         """The keys by the groups that have them, and by their stored form: a key, after its hash if the store is spread by that.

@@ -41,7 +41,7 @@ def test_chunks_stay_small_while_it_grows() -> None:
     packed = PackedDict({})
     for number in range(5_000):
         packed[b"%d" % number] = b"x" * 20
-    assert max(map(len, packed._pieces)) < 2_000
+    assert max(map(len, packed._chunks)) < 2_000
 
 
 def test_names_that_begin_alike_are_found_while_it_is_emptied_and_filled_again() -> None:
@@ -51,7 +51,7 @@ def test_names_that_begin_alike_are_found_while_it_is_emptied_and_filled_again()
     for _ in range(2):
         for name in random.sample(list(plain), len(plain)):
             assert packed.pop(name) == plain[name]
-        assert (len(packed), list(packed), len(packed._pieces)) == (0, [], 1)
+        assert (len(packed), list(packed), len(packed._chunks)) == (0, [], 1)
         for name in random.sample(list(plain), len(plain)):
             assert packed.exchange(name, plain[name]) is None
         assert list(packed.items()) == sorted(plain.items())

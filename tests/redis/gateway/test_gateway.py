@@ -394,7 +394,7 @@ def test_a_subscriber_that_does_not_read_is_closed(server: Server, client: redis
 def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> None:
     """Mostly it is neither refused nor understood at once, so connections stay open with a part of a command."""
     random = Random(1)
-    pieces = (
+    chunks = (
         b"*3\r\n",
         b"$3\r\nSET\r\n",
         b"$1000000\r\n",
@@ -411,7 +411,7 @@ def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> 
     for _ in range(20):
         for raw in raws:
             with contextlib.suppress(ConnectionError):
-                raw.sendall(random.choice(pieces) if random.random() < 0.8 else random.randbytes(random.randrange(200)))
+                raw.sendall(random.choice(chunks) if random.random() < 0.8 else random.randbytes(random.randrange(200)))
         assert client.incr("n")
     for raw in raws:
         raw.close()

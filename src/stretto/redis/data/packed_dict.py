@@ -31,14 +31,14 @@ _unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 class PackedDict(MutableMapping[bytes, bytes]):
     """A packed dictionary that iterates in the order of its names.
 
-    Invariant: `_pieces[i]` has the names that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist, in order, each
+    Invariant: `_chunks[i]` has the names that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist, in order, each
     followed by its value. A chunk is empty only if it is the only one. How the names are divided depends on their history; no result does.
     """
 
-    __slots__ = ("_bounds", "_bytes", "_count", "_pieces")
+    __slots__ = ("_bounds", "_bytes", "_chunks", "_count")
 
     def __init__(self, items: Mapping[bytes, bytes]) -> None:
-        self._pieces = [b""]
+        self._chunks = [b""]
         self._bounds: list[bytes] = []
         self._bytes = 0
         self._count = len(items)
@@ -47,14 +47,14 @@ class PackedDict(MutableMapping[bytes, bytes]):
     def __copy__(self) -> PackedDict:
         """Return a copy. That is cheap, since chunks never change in place."""
         other = PackedDict({})
-        other._pieces, other._bounds, other._bytes, other._count = self._pieces.copy(), self._bounds.copy(), self._bytes, self._count
+        other._chunks, other._bounds, other._bytes, other._count = self._chunks.copy(), self._bounds.copy(), self._bytes, self._count
         return other
 
     def __len__(self) -> int:
         return self._count
 
     def __sizeof__(self) -> int:
-        return self._bytes + len(self._pieces) * _PLACE_BYTES
+        return self._bytes + len(self._chunks) * _PLACE_BYTES
 
     def get(self, name: bytes, default: Any = None) -> Any:
         """The value of a name, or `default`."""
@@ -87,7 +87,7 @@ class PackedDict(MutableMapping[bytes, bytes]):
         if texts or not self._bounds:
             self._keep(place, texts)
         else:
-            self._bytes -= len(self._pieces.pop(place))
+            self._bytes -= len(self._chunks.pop(place))
             del self._bounds[max(place - 1, 0)]
         self._count -= 1
 
@@ -101,20 +101,20 @@ class PackedDict(MutableMapping[bytes, bytes]):
 
     def texts(self) -> Iterator[bytes]:
         """All names, each followed by its value, as they are now."""
-        return chain.from_iterable(map(_unpack, self._pieces.copy()))
+        return chain.from_iterable(map(_unpack, self._chunks.copy()))
 
     def _find(self, name: bytes) -> tuple[int, list[bytes], int, bool]:
         """The index of the chunk for a name, its texts, the index among them at which the name belongs, and whether it is there."""
         place = bisect_right(self._bounds, name)
-        texts = _unpack(self._pieces[place])
+        texts = _unpack(self._chunks[place])
         index = 2 * bisect_left(texts[::2], name)
         return place, texts, index, index < len(texts) and texts[index] == name
 
     def _keep(self, place: int, texts: list[bytes]) -> None:
         """Replace a chunk by these texts, in several chunks if they are too large for one."""
-        pieces, bounds = _divided(texts)
-        self._bytes += sum(map(len, pieces)) - len(self._pieces[place])
-        self._pieces[place : place + 1] = pieces
+        chunks, bounds = _divided(texts)
+        self._bytes += sum(map(len, chunks)) - len(self._chunks[place])
+        self._chunks[place : place + 1] = chunks
         self._bounds[place:place] = bounds
 
 
@@ -123,14 +123,14 @@ def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     whole, names = _pack(texts), len(texts) // 2
     if len(whole) <= _MAX_BYTES or names == 1:
         return [whole], []
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     bounds: list[bytes] = []
     count = min(len(whole) // _MAX_BYTES + 1, names)
     for start, stop in pairwise(2 * (names * part // count) for part in range(count + 1)):
         if start:
             shared = commonprefix((texts[start - 2], texts[start]))  # noqa: RUF071 - they are no paths
             bounds.append(texts[start][: len(shared) + 1])
-        more_pieces, more_bounds = _divided(texts[start:stop])  # large values may lie together
-        pieces += more_pieces
+        more_chunks, more_bounds = _divided(texts[start:stop])  # large values may lie together
+        chunks += more_chunks
         bounds += more_bounds
-    return pieces, bounds
+    return chunks, bounds

@@ -19,7 +19,7 @@ from stretto.services.interruption import keep_whole
 
 keep_whole(__name__)
 
-_PIECE = 8
+_CHUNK = 8
 """The number of texts in a chunk."""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -29,36 +29,36 @@ _unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 class PackedList:
     """A packed deque. `_left` holds the first values, in reverse order, and `_right` the last ones."""
 
-    __slots__ = ("_left", "_pieces", "_right")
+    __slots__ = ("_chunks", "_left", "_right")
 
     def __init__(self, values: list[bytes]) -> None:
         self.load(values)
 
     def load(self, values: list[bytes]) -> None:
         """Replace the contents."""
-        end = len(values) // _PIECE * _PIECE
+        end = len(values) // _CHUNK * _CHUNK
         self._left: list[bytes] = []
-        self._pieces = deque(_pack(values[start : start + _PIECE]) for start in range(0, end, _PIECE))
+        self._chunks = deque(_pack(values[start : start + _CHUNK]) for start in range(0, end, _CHUNK))
         self._right = values[end:]
 
     def __sizeof__(self) -> int:
-        return len(self._pieces) * getsizeof(self._pieces[0]) if self._pieces else getsizeof(self._left) + getsizeof(self._right)
+        return len(self._chunks) * getsizeof(self._chunks[0]) if self._chunks else getsizeof(self._left) + getsizeof(self._right)
 
     def __len__(self) -> int:
-        return len(self._left) + len(self._pieces) * _PIECE + len(self._right)
+        return len(self._left) + len(self._chunks) * _CHUNK + len(self._right)
 
     def __iter__(self) -> Iterator[bytes]:
-        return chain(reversed(self._left), _texts(self._pieces), self._right)
+        return chain(reversed(self._left), _texts(self._chunks), self._right)
 
     def __reversed__(self) -> Iterator[bytes]:
-        middle = chain.from_iterable(_unpack(piece)[::-1] for piece in reversed(self._pieces))
+        middle = chain.from_iterable(_unpack(chunk)[::-1] for chunk in reversed(self._chunks))
         return chain(reversed(self._right), middle, self._left)
 
     def slice(self, start: int, stop: int) -> list[bytes]:
         """The values with `start` <= index < `stop`, where 0 <= `start` <= `stop` <= the length."""
-        first, last = (min(max(index - len(self._left), 0) // _PIECE, len(self._pieces)) for index in (start, stop))
-        near = [*reversed(self._left), *_texts(islice(self._pieces, first, last + 1)), *self._right]
-        return near[start - first * _PIECE : stop - first * _PIECE]
+        first, last = (min(max(index - len(self._left), 0) // _CHUNK, len(self._chunks)) for index in (start, stop))
+        near = [*reversed(self._left), *_texts(islice(self._chunks, first, last + 1)), *self._right]
+        return near[start - first * _CHUNK : stop - first * _CHUNK]
 
     def __getitem__(self, index: int) -> bytes:
         """The value at an index that exists; -1 is the last one."""
@@ -68,42 +68,42 @@ class PackedList:
     def __setitem__(self, index: int, value: bytes) -> None:
         """Replace the value at an index that exists; -1 is the last one."""
         index = index % len(self) - len(self._left)
-        place, offset = divmod(index, _PIECE)
+        place, offset = divmod(index, _CHUNK)
         if index < 0:
             self._left[-1 - index - len(self._left)] = value
-        elif place < len(self._pieces):
-            texts = _unpack(self._pieces[place])
+        elif place < len(self._chunks):
+            texts = _unpack(self._chunks[place])
             texts[offset] = value
-            self._pieces[place] = _pack(texts)
+            self._chunks[place] = _pack(texts)
         else:
-            self._right[index - len(self._pieces) * _PIECE] = value
+            self._right[index - len(self._chunks) * _CHUNK] = value
 
     def append(self, value: bytes) -> None:
         """Add a value at the right end."""
         self._right.append(value)
-        if len(self._right) == 2 * _PIECE:
-            self._pieces.append(_pack(self._right[:_PIECE]))
-            del self._right[:_PIECE]
+        if len(self._right) == 2 * _CHUNK:
+            self._chunks.append(_pack(self._right[:_CHUNK]))
+            del self._right[:_CHUNK]
 
     def appendleft(self, value: bytes) -> None:
         """Add a value at the left end."""
         self._left.append(value)
-        if len(self._left) == 2 * _PIECE:
-            self._pieces.appendleft(_pack(self._left[:_PIECE][::-1]))
-            del self._left[:_PIECE]
+        if len(self._left) == 2 * _CHUNK:
+            self._chunks.appendleft(_pack(self._left[:_CHUNK][::-1]))
+            del self._left[:_CHUNK]
 
     def pop(self) -> bytes:
         """Remove the last value of a list that has one, and return it."""
-        if not self._right and self._pieces:
-            self._right = _unpack(self._pieces.pop())
+        if not self._right and self._chunks:
+            self._right = _unpack(self._chunks.pop())
         return self._right.pop() if self._right else self._left.pop(0)
 
     def popleft(self) -> bytes:
         """Remove the first value of a list that has one, and return it."""
-        if not self._left and self._pieces:
-            self._left = _unpack(self._pieces.popleft())[::-1]
+        if not self._left and self._chunks:
+            self._left = _unpack(self._chunks.popleft())[::-1]
         return self._left.pop() if self._left else self._right.pop(0)
 
 
-def _texts(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    return chain.from_iterable(map(_unpack, pieces))
+def _texts(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    return chain.from_iterable(map(_unpack, chunks))

@@ -94,8 +94,8 @@ def _read(kind: int, reader: Reader, record: Record, rules: Rules) -> Value:
         items: list[bytes] = []
         for _ in range(reader.length()):
             is_plain = kind == 18 and reader.length() == 1
-            piece = reader.string()
-            items += [piece] if is_plain else _of_ziplist(piece) if kind == 14 else _of_listpack(piece, rules)
+            chunk = reader.string()
+            items += [chunk] if is_plain else _of_ziplist(chunk) if kind == 14 else _of_listpack(chunk, rules)
         return _list(items, record)
     count = reader.length()
     if kind == _SORTED_SET:
