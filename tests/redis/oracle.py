@@ -485,7 +485,7 @@ def draw_script(random: Random) -> bytes:
     return b""
 
 
-def without_place(reply: Reply) -> Reply:
+def without_location(reply: Reply) -> Reply:
     """A reply without where in a script an error was."""
     kind, content = reply
     return (kind, re.sub(rb"user_(script|function):\d+: ", b"", content.partition(b" script: ")[0])) if kind == "-" else reply
@@ -539,7 +539,7 @@ def compare(
                     continue
                 expected, found = theirs.call(sent), ours.call(sent, protocol)
                 if script:  # where an error was is reported by Redis alone, if the function was called last
-                    expected, found = (without_place(reply) for reply in (expected, found))
+                    expected, found = (without_location(reply) for reply in (expected, found))
                 if server.is_older and command[0].upper() == b"XINFO":  # 7.2 knows the lag of a group more often
                     expected, found = (without_facts(reply, {b"lag"}) for reply in (expected, found))
                 run += 1

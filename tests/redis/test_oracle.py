@@ -6,7 +6,7 @@ import shutil
 from random import Random
 
 import pytest
-from oracle import Connection, Store, by_value, compare, running_server, without_place
+from oracle import Connection, Store, by_value, compare, running_server, without_location
 
 SECONDS = 3.0
 SCRIPTS = (
@@ -234,7 +234,7 @@ def test_scripts_do_what_they_do_in_a_real_redis() -> None:
         theirs = Connection(server.port)
         for script in SCRIPTS:
             command = [b"EVAL", script.encode(), b"2", b"k", b"l", b'{"a": [1, 2], "b": null, "c": true, "d": {"e": "f"}}']
-            expected, found = (by_value(without_place(reply)) for reply in (theirs.call(command), ours.call(command, 2)))
+            expected, found = (by_value(without_location(reply)) for reply in (theirs.call(command), ours.call(command, 2)))
             assert found == expected, script
         theirs.close()
 
@@ -265,7 +265,7 @@ def test_functions_do_what_they_do_in_a_real_redis() -> None:
         theirs = Connection(server.port)
         for words in FUNCTIONS:
             command = [word.encode() for word in words]
-            assert without_place(ours.call(command, 2)) == without_place(theirs.call(command)), words
+            assert without_location(ours.call(command, 2)) == without_location(theirs.call(command)), words
         theirs.close()
 
 

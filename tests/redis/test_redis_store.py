@@ -341,12 +341,12 @@ def test_the_state_is_read_in_chunks_while_it_changes() -> None:
         then, past, other = machine.snapshot(), machine.past(), newest(RedisStore)
         kept, chunks = change(50), 0
         refill = other.refill()
-        place: bytes | None = b""
-        while place is not None:
+        cursor: bytes | None = b""
+        while cursor is not None:
             for undo in kept:
                 past.note(undo)
             kept = change(5)
-            chunk, place = past.read(place, 1_000)
+            chunk, cursor = past.read(cursor, 1_000)
             if chunk:
                 refill.add(chunk)
                 chunks += 1
@@ -388,9 +388,9 @@ def test_values_of_every_size_are_read_while_they_change(kind, counts):
             past.note(undo)
         past.forget(undos[-1])
         machine.undo(undos.pop())
-        place = b""
-        while place is not None:
-            chunk, place = past.read(place, 1_000)
+        cursor = b""
+        while cursor is not None:
+            chunk, cursor = past.read(cursor, 1_000)
             if chunk:
                 refill.add(chunk)
         refill.finish()
@@ -413,15 +413,15 @@ def test_a_checkpoint_that_is_read_again_is_of_the_same_moment() -> None:
         undos.append(run(2, [b"APPEND", b"key1", b" and now"], [b"DEL", b"key2"]))
         for undo in undos:
             past.note(undo)
-        other, place = newest(RedisStore), b""
+        other, cursor = newest(RedisStore), b""
         refill = other.refill()
         while True:
-            chunk, following = past.read(place, 50)
+            chunk, following = past.read(cursor, 50)
             if chunk:
                 refill.add(chunk)
                 if following is None:
                     break
-                place = following
+                cursor = following
         refill.finish()
         assert other.snapshot() == then
         past = past.unread()

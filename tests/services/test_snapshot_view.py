@@ -80,8 +80,8 @@ def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pyte
     quiet_past, refill = quiet.past(), other.refill()
     undos: list[Any] = []
     room = random.choice([1, 30, 100, 10_000])
-    place: bytes | None = b""
-    while place is not None:
+    cursor: bytes | None = b""
+    while cursor is not None:
         for _ in range(random.randrange(4)):
             undos.append(change(machine, random) or [])
             past.note(undos[-1])
@@ -89,14 +89,14 @@ def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pyte
             undo = undos.pop()
             machine.undo(undo)
             past.forget(undo)
-        chunk, following = past.read(place, room)
+        chunk, following = past.read(cursor, room)
         if chunk:
             twin: tuple[bytes, bytes | None] = (b"", b"")
             while not twin[0]:
-                twin = quiet_past.read(place, room)
+                twin = quiet_past.read(cursor, room)
             assert (chunk, following) == twin
             refill.add(chunk)
-        place = following
+        cursor = following
     assert other.snapshot() != then or then == ServiceMachine(Shelf).snapshot()
     refill.finish()
     assert other.snapshot() == then
@@ -114,16 +114,16 @@ def test_chunks_that_are_read_in_steps_are_the_same(seed, monkeypatch):
     for step in (1 << 30, 2):
         monkeypatch.setattr("stretto.services.snapshot_view._AT_ONCE", min(step, 64))
         monkeypatch.setattr("stretto.services.snapshot_view._STEP", step)
-        past, places, chunks, waits = machine.past(), dict.fromkeys(rooms, b""), {room: [] for room in rooms}, 0
-        while places:
+        past, cursors, chunks, waits = machine.past(), dict.fromkeys(rooms, b""), {room: [] for room in rooms}, 0
+        while cursors:
             if step == 2:
                 past.note(change(machine, random) or [])
-            room = random.choice(list(places))
-            chunk, places[room] = past.read(places[room], room)
-            chunks[room] += [(chunk, places[room])] if chunk else []
+            room = random.choice(list(cursors))
+            chunk, cursors[room] = past.read(cursors[room], room)
+            chunks[room] += [(chunk, cursors[room])] if chunk else []
             waits += not chunk
-            if places[room] is None:
-                del places[room]
+            if cursors[room] is None:
+                del cursors[room]
         found.append((chunks, waits))
     assert found[0][0] == found[1][0]
     assert found[0][1] < found[1][1]
@@ -131,9 +131,9 @@ def test_chunks_that_are_read_in_steps_are_the_same(seed, monkeypatch):
 
 def test_invalid_cursors_and_chunks_are_refused() -> None:
     machine = ServiceMachine(Shelf)
-    for place in (b"\xc1", b"x", msgspec.msgpack.encode(("nothing", b"")), msgspec.msgpack.encode(("map", b"\xa1x"))):
+    for cursor in (b"\xc1", b"x", msgspec.msgpack.encode(("nothing", b"")), msgspec.msgpack.encode(("map", b"\xa1x"))):
         with pytest.raises(msgspec.DecodeError):
-            machine.past().read(place, 100)
+            machine.past().read(cursor, 100)
     senseless: list[Any] = [(1, [("nothing", [])]), (2, []), (1, [("map", [("x", 1)])])]
     for chunk in (b"", b"\xc1", *map(msgspec.msgpack.encode, senseless)):
         with pytest.raises(msgspec.DecodeError):
@@ -157,10 +157,10 @@ def test_any_other_machine_is_copied() -> None:
     assert isinstance(past, Copy)
     assert isinstance(refill, CopyRefill)
     machine.text, other.text = b"later", b"other"
-    place: bytes | None = b""
+    cursor: bytes | None = b""
     chunks = []
-    while place is not None:
-        chunk, place = past.read(place, 4)
+    while cursor is not None:
+        chunk, cursor = past.read(cursor, 4)
         chunks.append(chunk)
         refill.add(chunk)
     assert chunks == [b"0123", b"4567", b"89"]

@@ -21,10 +21,10 @@ EVERY = 16
 """The number of additions between two calls of `sweep`."""
 
 
-def sweep(items: SortedMap[K, V], place: Cell[K | None], has_ended: Callable[[V], bool]) -> None:
-    """Scan the next few `items` from `place`, and remove the expired ones."""
-    found = items.range(place.value, limit=2 * EVERY + 1)
-    place.value = found.pop()[0] if len(found) > 2 * EVERY else None
+def sweep(items: SortedMap[K, V], cursor: Cell[K | None], has_ended: Callable[[V], bool]) -> None:
+    """Scan the next few `items` from `cursor`, and remove the expired ones."""
+    found = items.range(cursor.value, limit=2 * EVERY + 1)
+    cursor.value = found.pop()[0] if len(found) > 2 * EVERY else None
     for key, value in found:
         if has_ended(value):
             del items[key]

@@ -288,15 +288,15 @@ class Copying:
             read = known.get(b"entries-read")
             creating = ("XGROUP", "CREATE", draft, name, known[b"last-delivered-id"])
             await self._attempt_first(stream, (*creating, *(() if read is None else ("ENTRIESREAD", read))), creating)
-            place: bytes | None = b"-"
-            while place and (pending := await self._about_stream("XPENDING", stream, name, place, "+", _PAGE)):
+            cursor: bytes | None = b"-"
+            while cursor and (pending := await self._about_stream("XPENDING", stream, name, cursor, "+", _PAGE)):
                 claims = [
                     ("XCLAIM", draft, name, consumer, 0, entry_id, "IDLE", idle_ms, "RETRYCOUNT", times, "FORCE", "JUSTID")
                     for entry_id, consumer, idle_ms, times in pending
                 ]
                 if not all(await self._target.ask(claims)):
                     self._leave_out("copied, but without the pending entries whose messages are deleted", stream)
-                place = _after(pending[-1][0])
+                cursor = _after(pending[-1][0])
             consumers = await self._about_stream("XINFO", "CONSUMERS", stream, name)
             names = [dict(zip(facts[::2], facts[1::2], strict=True))[b"name"] for facts in consumers]
             # An older Redis refuses this, and makes a consumer when it gets something.
@@ -349,19 +349,19 @@ class Copying:
         """Copy the values of these keys, by their types, into drafts. Returns how many elements each has got, and why some have failed."""
         sizes, counts = dict.fromkeys(kinds, 0), dict.fromkeys(kinds, _PAGE)
         failed: dict[bytes, str] = {}
-        places: dict[bytes, Any] = dict.fromkeys(kinds, 0)
+        cursors: dict[bytes, Any] = dict.fromkeys(kinds, 0)
         lengths = await self._lengths(kinds)
         long: dict[bytes, bytes] = {}  # those of more than one page
         checksums: dict[bytes, int] = {}  # of lists
-        while places:
-            long |= {key: kinds[key] for key, place in places.items() if place}
-            pages = await self._source.attempt([_reading(kinds[key], key, place, counts[key]) for key, place in places.items()])
+        while cursors:
+            long |= {key: kinds[key] for key, cursor in cursors.items() if cursor}
+            pages = await self._source.attempt([_reading(kinds[key], key, cursor, counts[key]) for key, cursor in cursors.items()])
             commands: list[Command] = []
             following = {}
-            for (key, place), page in zip(places.items(), pages, strict=True):
+            for (key, cursor), page in zip(cursors.items(), pages, strict=True):
                 if isinstance(page, ReplyError):
                     if str(page).endswith(_TOO_LARGE) and counts[key] > 1:
-                        following[key], counts[key] = place, max(counts[key] // 4, 1)
+                        following[key], counts[key] = cursor, max(counts[key] // 4, 1)
                     else:
                         failed[key] = f"refused: {page}"
                     continue
@@ -369,17 +369,17 @@ class Copying:
                     await self._find_expiring(key, page[1][::2])
                 elif kinds[key] == b"list":
                     checksums[key] = _checksum(page, checksums.get(key, 0))
-                writing, next_place = _writing(kinds[key], self._draft(key), place, counts[key], page)
+                writing, next_cursor = _writing(kinds[key], self._draft(key), cursor, counts[key], page)
                 commands += [*writing, ("PEXPIRE", self._draft(key), _DRAFT_MS)]
-                if next_place is not None:
-                    following[key] = next_place
+                if next_cursor is not None:
+                    following[key] = next_cursor
             for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
                 key = _key_of(command[2 if command[0] == "XGROUP" else 1])
                 if isinstance(answer, ReplyError):
                     failed[key] = f"refused: {answer}"
                 else:
                     sizes[key] += _added(command, answer)
-            places = {key: place for key, place in following.items() if key not in failed}
+            cursors = {key: cursor for key, cursor in following.items() if key not in failed}
         changed = [key for key, length in (await self._lengths(long)).items() if not lengths[key] == length == sizes[key]]
         for key in long:  # a pop and a push keep the length of a list, but move its elements from page to page
             if key in checksums and key not in failed and checksums[key] != await self._read_checksum(key, sizes[key], counts[key]):
@@ -389,8 +389,8 @@ class Copying:
     async def _read_checksum(self, key: bytes, length: int, count: int) -> int | None:
         """The checksum of the first `length` elements of a list in the source, read `count` at a time; None if it refuses."""
         checksum = 0
-        for place in range(0, length, count):
-            [page] = await self._source.attempt([_reading(b"list", key, place, count)])
+        for cursor in range(0, length, count):
+            [page] = await self._source.attempt([_reading(b"list", key, cursor, count)])
             if isinstance(page, ReplyError):
                 return None
             checksum = _checksum(page, checksum)
@@ -430,31 +430,31 @@ _SIZES = {b"string": "EXISTS", b"list": "LLEN", b"stream": "XLEN", b"hash": "HLE
 """The types that can be copied, with the commands that count their elements."""
 
 
-def _reading(kind: bytes, key: bytes, place: Any, count: int) -> Command:
+def _reading(kind: bytes, key: bytes, cursor: Any, count: int) -> Command:
     """The command that reads a page of about `count` elements."""
     if kind == b"string":
         return ("GET", key)
     if kind == b"list":
-        return ("LRANGE", key, place, place + count - 1)
+        return ("LRANGE", key, cursor, cursor + count - 1)
     if kind == b"stream":
-        return ("XRANGE", key, place, "+", "COUNT", count)
-    return (_SCANS[kind][0], key, place, "COUNT", count)
+        return ("XRANGE", key, cursor, "+", "COUNT", count)
+    return (_SCANS[kind][0], key, cursor, "COUNT", count)
 
 
-def _writing(kind: bytes, key: bytes, place: Any, count: int, page: Any) -> tuple[list[Command], Any]:
+def _writing(kind: bytes, key: bytes, cursor: Any, count: int, page: Any) -> tuple[list[Command], Any]:
     """The commands that write a page, and the cursor of the next one; None if there is none."""
     if kind == b"string":
         return [] if page is None else [("SET", key, page)], None
     if kind == b"list":
-        return list(_filling("RPUSH", key, page, 1)), place + count if len(page) == count else None
+        return list(_filling("RPUSH", key, page, 1)), cursor + count if len(page) == count else None
     if kind == b"stream":
         if not page:  # a stream may be empty; an entry that made it would raise its last ID
-            return [] if place else [("XGROUP", "CREATE", key, _DRAFT, "0", "MKSTREAM"), ("XGROUP", "DESTROY", key, _DRAFT)], None
+            return [] if cursor else [("XGROUP", "CREATE", key, _DRAFT, "0", "MKSTREAM"), ("XGROUP", "DESTROY", key, _DRAFT)], None
         return [("XADD", key, entry_id, *fields) for entry_id, fields in page], _after(page[-1][0])
-    cursor, items = page
+    following, items = page
     if kind == b"zset":
         items = [item for member, score in zip(items[::2], items[1::2], strict=True) for item in (score, member)]
-    return list(_filling(_SCANS[kind][1], key, items, 1 if kind == b"set" else 2)), None if cursor == b"0" else cursor
+    return list(_filling(_SCANS[kind][1], key, items, 1 if kind == b"set" else 2)), None if following == b"0" else following
 
 
 def _added(command: Command, answer: Any) -> int:

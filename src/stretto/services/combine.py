@@ -50,9 +50,9 @@ def combine(*services: type[Service], version: int = 1, previous: type[Service] 
     vars(upgrade)["__stretto_parts__"] = services
     restoring = [method for service in services if (method := restored_of(service)) is not None]
     version = _latest_version(services) if version == 1 else version
-    for place, service in enumerate(services):
+    for index, service in enumerate(services):
         own = _attributes_of(service)
-        for other in map(_attributes_of, services[:place]):
+        for other in map(_attributes_of, services[:index]):
             _refuse_common({name for name in own.keys() & other.keys() if own[name] is not other[name]})
     _warn_of_common_operators(services)
     _warn_of_common_hooks(services)

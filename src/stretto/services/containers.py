@@ -466,16 +466,16 @@ class List(Container, Generic[V]):
     def insert(self, index: int, value: V) -> None:
         """Insert `value` before the item at `index`."""
         value = self._type.accept(value)
-        place = slice(as_index(index), None).indices(len(self._items))[0]
-        self._record((_remove_item, self, place, len(self._items)))
-        self._items.insert(place, value)
+        position = slice(as_index(index), None).indices(len(self._items))[0]
+        self._record((_remove_item, self, position, len(self._items)))
+        self._items.insert(position, value)
 
     def pop(self, index: int = -1) -> V:
         """Remove the item at `index` and return it."""
         value = self._items[as_index(index)]
-        place = index if index >= 0 else index + len(self._items)
-        self._record((_insert_item, self, place, value, len(self._items)))
-        del self._items[place]
+        position = index if index >= 0 else index + len(self._items)
+        self._record((_insert_item, self, position, value, len(self._items)))
+        del self._items[position]
         return value
 
     def index(self, value: V) -> int:

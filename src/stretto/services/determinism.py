@@ -64,7 +64,7 @@ class DeterminismCheck:
         self._service = service
         with warnings.catch_warnings(action="ignore"):  # the first instance has given the same warnings
             self._machine = newest(type(service))
-        self._machine.on_mistake = lambda error, place: None
+        self._machine.on_mistake = lambda error, location: None
         self._writes = WriteRecorder(self._machine.service.__stretto_context__.containers)
         self._stale = _StaleCopies()
         for instance in (service, self._machine.service):

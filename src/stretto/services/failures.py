@@ -71,15 +71,19 @@ class MistakeLog:
     def __init__(self) -> None:
         self._times: Counter[str] = Counter()
 
-    def __call__(self, error: BaseException, place: str) -> None:
-        self._times[place] += 1
-        times = self._times[place]
+    def __call__(self, error: BaseException, location: str) -> None:
+        self._times[location] += 1
+        times = self._times[location]
         if str(times).rstrip("0") == "1":
-            details = {"error": type(error).__name__, "place": place, "times": times}  # the text is in the traceback; str(error) may raise
+            details = {
+                "error": type(error).__name__,
+                "place": location,
+                "times": times,
+            }  # the text is in the traceback; str(error) may raise
             logger.info("mistake in the service", extra={"details": details}, exc_info=error)
 
 
-def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]], place: str = "") -> bytes:
+def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]], location: str = "") -> bytes:
     """The result of an operation that raised `error`, at this location. It is equal on every replica, so addresses of objects are left out.
 
     Raises RecursionError if the text needs a deeper stack.
@@ -97,7 +101,7 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
     else:
         name = UNCOMPARED_FAILURE
         shown = _ADDRESS.sub("0x...", text)
-        text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({place})" if place else "")
+        text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({location})" if location else "")
     most = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
     return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:most].decode("utf-8", "ignore")))
 

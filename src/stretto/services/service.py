@@ -226,10 +226,10 @@ class ServiceMachine:
             if isinstance(error, ApplicationError):
                 declared = self.service.errors  # a container may have that name
                 return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
-            place = location_of(error, method)
-            result = failure_of(error, (), place)
+            location = location_of(error, method)
+            result = failure_of(error, (), location)
             if context.time_ns is not None or not context.asked_for_more:  # else the query goes through the log, and succeeds there
-                self.on_mistake(error, place)
+                self.on_mistake(error, location)
         except RecursionError:
             return None
         return result

@@ -36,9 +36,9 @@ class PartedDict:
     __slots__ = ("_mask", "_parts", "_size")
 
     def __init__(self, items: dict[Any, Any]) -> None:
-        places = 1 << (2 * len(items) // PART).bit_length()
-        self._parts: list[dict[Any, Any]] = [{} for _ in range(places)]
-        self._mask = places - 1
+        slots = 1 << (2 * len(items) // PART).bit_length()
+        self._parts: list[dict[Any, Any]] = [{} for _ in range(slots)]
+        self._mask = slots - 1
         self._size = len(items)
         for key, value in items.items():
             self._parts[hash((key,)) & self._mask][key] = value
@@ -60,14 +60,14 @@ class PartedDict:
         return self._parts[hash((key,)) & self._mask].get(key, default)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        place = hash((key,)) & self._mask
-        part = self._parts[place]
+        slot = hash((key,)) & self._mask
+        part = self._parts[slot]
         is_new = key not in part
         part[key] = value
         if is_new:
             self._size += 1  # before any call, at which the stack could end
             if len(part) > PART:
-                self._divide(place)
+                self._divide(slot)
 
     def __delitem__(self, key: Any) -> None:
         del self._parts[hash((key,)) & self._mask][key]
@@ -86,9 +86,9 @@ class PartedDict:
             parts[hash((key,)) & mask][key] = value
         self._size += len(items)
         for key, _ in items[-_LOOKS:]:
-            place = hash((key,)) & self._mask
-            if len(parts[place]) > PART:
-                self._divide(place)
+            slot = hash((key,)) & self._mask
+            if len(parts[slot]) > PART:
+                self._divide(slot)
 
     def values_of(self, keys: Iterable[Any], default: Any) -> list[Any]:
         """See the module's function `values_of`."""
@@ -112,35 +112,35 @@ class PartedDict:
         So the next slot is found only when it is asked for, in the order of the reversed bits: there, the two halves of a dict follow each
         other, and none that has been passed is met again.
         """
-        place = 0
+        slot = 0
         while True:
-            part = self._parts[place]
-            bit = self._bit(place) >> 1
+            part = self._parts[slot]
+            bit = self._bit(slot) >> 1
             yield part
-            while place & bit:
-                place ^= bit
+            while slot & bit:
+                slot ^= bit
                 bit >>= 1
             if not bit:
                 return
-            place |= bit
+            slot |= bit
 
     def pop_part(self) -> bool:
         """Drop one part, to free the dict in steps; it must not be used afterwards. Returns whether parts remain."""
         del self._parts[-1:]
         return bool(self._parts)
 
-    def _bit(self, place: int) -> int:
+    def _bit(self, slot: int) -> int:
         """The lowest bit in which the hashes of a dict's keys may differ."""
         parts, bit = self._parts, 1
-        while bit <= self._mask and parts[place ^ bit] is not parts[place]:
+        while bit <= self._mask and parts[slot ^ bit] is not parts[slot]:
             bit *= 2
         return bit
 
-    def _divide(self, place: int) -> None:
+    def _divide(self, slot: int) -> None:
         """Split one dict into `_WAYS`, by the next bits of the hashes."""
         parts = self._parts
-        part = parts[place]
-        bit = self._bit(place)
+        part = parts[slot]
+        bit = self._bit(slot)
         while _WAYS * bit > len(parts):
             if len(parts) == _MAX_PARTS:
                 return  # the hashes collide, so dividing would not help
@@ -149,7 +149,7 @@ class PartedDict:
         divided: list[dict[Any, Any]] = [{} for _ in range(_WAYS)]
         for key, value in part.items():
             divided[hash((key,)) // bit % _WAYS][key] = value
-        parts[place & bit - 1 :: bit] = divided * (len(parts) // bit // _WAYS)  # in one step, since the stack can end in a loop
+        parts[slot & bit - 1 :: bit] = divided * (len(parts) // bit // _WAYS)  # in one step, since the stack can end in a loop
 
 
 def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: Any) -> list[Any]:

@@ -39,8 +39,8 @@ class OrderedKeys:
 
     def add(self, key: Any) -> None:
         """Add `key`, if it is missing."""
-        place = bisect_right(self._bounds, key)
-        chunk = self._chunks[place]
+        chunk_index = bisect_right(self._bounds, key)
+        chunk = self._chunks[chunk_index]
         index = bisect_right(chunk, key)
         if index and chunk[index - 1] == key:
             return
@@ -48,8 +48,8 @@ class OrderedKeys:
         if len(chunk) > _MOST:
             upper = chunk[_MOST // 2 :]
             del chunk[_MOST // 2 :]
-            self._chunks[place + 1 : place + 1] = [upper]
-            self._bounds[place:place] = [upper[0]]
+            self._chunks[chunk_index + 1 : chunk_index + 1] = [upper]
+            self._bounds[chunk_index:chunk_index] = [upper[0]]
 
     def extend(self, keys: Iterable[Any]) -> None:
         """Add many keys, which must be missing. That is fast if they are greater than all present keys."""
@@ -67,33 +67,33 @@ class OrderedKeys:
 
     def remove(self, key: Any) -> None:
         """Remove `key`, if it is there."""
-        place = bisect_right(self._bounds, key)
-        chunk = self._chunks[place]
+        chunk_index = bisect_right(self._bounds, key)
+        chunk = self._chunks[chunk_index]
         index = bisect_right(chunk, key)
         if index and chunk[index - 1] == key:
             del chunk[index - 1]
         if not chunk and self._bounds:
-            del self._chunks[place]
-            del self._bounds[place - 1 if place else 0]
+            del self._chunks[chunk_index]
+            del self._bounds[chunk_index - 1 if chunk_index else 0]
 
     def span(self, start: Any = None, stop: Any = None, reverse: bool = False) -> Iterator[Any]:
         """The keys with `start` <= key < `stop`, in ascending or descending order. The keys must not change during the iteration."""
         chunks = self._chunks
         first, low = (0, 0) if start is None else self._find(start)
         last, high = (len(chunks) - 1, len(chunks[-1])) if stop is None else self._find(stop)
-        places = range(first, last + 1)
-        for place in reversed(places) if reverse else places:
-            chunk = chunks[place][low if place == first else 0 : high if place == last else None]
+        chunk_indices = range(first, last + 1)
+        for chunk_index in reversed(chunk_indices) if reverse else chunk_indices:
+            chunk = chunks[chunk_index][low if chunk_index == first else 0 : high if chunk_index == last else None]
             yield from reversed(chunk) if reverse else chunk
 
     def first(self, limit: int | None, start: Any = None, stop: Any = None) -> list[Any]:
         """The first `limit` keys of `span(start, stop)`. Mostly they are in one chunk, and a slice of it takes half the time."""
-        place = 0 if start is None else bisect_right(self._bounds, start)
-        chunk = self._chunks[place]
+        chunk_index = 0 if start is None else bisect_right(self._bounds, start)
+        chunk = self._chunks[chunk_index]
         low = 0 if start is None else bisect_left(chunk, start)
         most = len(chunk) if limit is None else min(low + limit, len(chunk))
         high = most if stop is None or most < low else bisect_left(chunk, stop, low, most)
-        if high < low or (high == len(chunk) and place + 1 < len(self._chunks) and high - low != limit):
+        if high < low or (high == len(chunk) and chunk_index + 1 < len(self._chunks) and high - low != limit):
             if limit is not None and limit > maxsize and len(keys := list(islice(self.span(start, stop), _MOST + 1))) <= _MOST:
                 return keys  # `islice` refuses such a limit, but another replica may have these keys in one chunk
             return list(islice(self.span(start, stop), limit))
@@ -101,8 +101,8 @@ class OrderedKeys:
 
     def rank(self, key: Any) -> int:
         """How many keys are less than `key`. This takes longer the more chunks there are."""
-        place, index = self._find(key)
-        return sum(map(len, self._chunks[:place])) + index
+        chunk_index, index = self._find(key)
+        return sum(map(len, self._chunks[:chunk_index])) + index
 
     def count(self, start: Any = None, stop: Any = None) -> int:
         """The number of keys in `span(start, stop)`, from the lengths of their chunks."""
@@ -122,23 +122,23 @@ class OrderedKeys:
             stop -= len(chunk)
 
     def __contains__(self, key: Any) -> bool:
-        place, index = self._find(key)
-        return self._chunks[place][index : index + 1] == [key]
+        chunk_index, index = self._find(key)
+        return self._chunks[chunk_index][index : index + 1] == [key]
 
     def after(self, key: Any, count: int) -> list[Any]:
         """The first `count` keys that are greater than `key`; of all if it is None."""
-        place, index = (0, 0) if key is None else self._find(key)
-        found = self._chunks[place][index : index + count + 1]
+        chunk_index, index = (0, 0) if key is None else self._find(key)
+        found = self._chunks[chunk_index][index : index + count + 1]
         if found and found[0] == key:
             del found[0]
-        while len(found) < count and place + 1 < len(self._chunks):
-            place += 1
-            found += self._chunks[place][: count - len(found)]
+        while len(found) < count and chunk_index + 1 < len(self._chunks):
+            chunk_index += 1
+            found += self._chunks[chunk_index][: count - len(found)]
         return found[:count]
 
     def _find(self, key: Any) -> tuple[int, int]:
-        place = bisect_right(self._bounds, key)
-        return place, bisect_left(self._chunks[place], key)
+        chunk_index = bisect_right(self._bounds, key)
+        return chunk_index, bisect_left(self._chunks[chunk_index], key)
 
 
 def in_order(parts: Iterable[Iterable[Any]]) -> Iterator[list[Any]]:

@@ -159,11 +159,11 @@ class Coordinator:
             if maps != self.maps:  # a key may have come from a group that began again unnoticed
                 maps, read_in = self.maps, dict.fromkeys(read_in, 0)
             for group, part in keys.items():
-                mine = {place: reads[key].version for place, key in part.items() if key in reads}
+                mine = {stored_key: reads[key].version for stored_key, key in part.items() if key in reads}
                 if mine and (not read_in[group] or read_in[group] != placed_in[group]):
-                    yield from self._read_again({part[place]: reads[part[place]] for place in mine})
+                    yield from self._read_again({part[stored_key]: reads[part[stored_key]] for stored_key in mine})
                     read_in[group] = placed_in[group]
-                parts[group] = mine, {place: writes[key] for place, key in part.items() if key in writes}
+                parts[group] = mine, {stored_key: writes[key] for stored_key, key in part.items() if key in writes}
             self.attempts += 1
             obstacle = yield from self._try(parts, placed_in)
             if obstacle is None:
@@ -181,13 +181,13 @@ class Coordinator:
         cluster_tag = yield from self._learn_tag(self._groups[0])
         while stop is None or start < stop:
             places = yield from self.read_places()
-            place = _place(places, start)
-            if places.move is None and places.ranges[place][1] == target:
-                if place + 1 == len(places.ranges):
+            index = _range_index(places, start)
+            if places.move is None and places.ranges[index][1] == target:
+                if index + 1 == len(places.ranges):
                     return
-                start = places.ranges[place + 1][0]
+                start = places.ranges[index + 1][0]
             else:
-                unchecked = [group for group in (places.ranges[place][1], target) if group not in checked]
+                unchecked = [group for group in (places.ranges[index][1], target) if group not in checked]
                 yield from self._check_map_not_behind(unchecked)
                 if places.move is None:  # else that move is finished first, and the groups cannot be compared with the map yet
                     for group in unchecked:
@@ -311,11 +311,11 @@ class Coordinator:
             places, cluster_tags = known or (yield from self._read_map())
             parts: dict[str, dict[str, str]] = {}
             for key in keys:
-                place = hashed(key) if places.by_hash else str.__str__(key)  # no call takes a subclass of str
-                group = places.ranges[_place(places, place)][1]
+                stored_key = hashed(key) if places.by_hash else str.__str__(key)  # no call takes a subclass of str
+                group = places.ranges[_range_index(places, stored_key)][1]
                 if group not in self._groups:
                     raise unknown_group(group)
-                parts.setdefault(group, {})[place] = key
+                parts.setdefault(group, {})[stored_key] = key
             if all(cluster_tags[group] or group in asked for group in parts):
                 return parts, cluster_tags
             asked |= parts.keys()
@@ -583,6 +583,6 @@ def _check_owns(group: str, holdings: Holdings, places: Places) -> None:
         raise reset(f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here")
 
 
-def _place(places: Places, key: str) -> int:
+def _range_index(places: Places, key: str) -> int:
     """The index of the range that contains a key."""
     return bisect_right(places.ranges, key, key=itemgetter(0)) - 1

@@ -436,8 +436,8 @@ class Participant(Service):
     def __cut(self, start: str, stop: str | None) -> str | None:
         """Where the first chunk of a range ends."""
         size = 0
-        for place, (key, item) in enumerate(self.stored_items.range(start, stop, limit=_MAX_MOVED + 1)):
-            if place == _MAX_MOVED or size > _MAX_MOVED_BYTES:
+        for index, (key, item) in enumerate(self.stored_items.range(start, stop, limit=_MAX_MOVED + 1)):
+            if index == _MAX_MOVED or size > _MAX_MOVED_BYTES:
                 return key
             size += len(key) + len(item.value)
         return stop

@@ -14,8 +14,8 @@ TEXTS = (b"", b"5", b"-129", b"70000", b"-5000000000", b"a" * 60, b"repeated " *
 
 def filling(counts):
     """Commands that fill a key each."""
-    for place, text in enumerate(TEXTS):
-        yield [b"SET", b"string-%d" % place, text]
+    for index, text in enumerate(TEXTS):
+        yield [b"SET", b"string-%d" % index, text]
     for count in counts:
         numbers = [b"%d" % (number * 37 - 1_000) for number in range(count)]
         words = [text + number for text, number in zip(TEXTS * count, numbers, strict=False)]
@@ -24,7 +24,7 @@ def filling(counts):
             yield [b"RPUSH", b"list" + key, *items]
             yield [b"SADD", b"set" + key, *items]
             yield [b"HSET", b"hash" + key, *(part for item in items for part in (item, item))]
-            scores = (b"%g" % (place * 0.37 - 10) for place in range(count))
+            scores = (b"%g" % (index * 0.37 - 10) for index in range(count))
             yield [b"ZADD", b"zset" + key, *(part for score, item in zip(scores, items, strict=True) for part in (score, item))]
 
 
@@ -99,6 +99,6 @@ def test_damaged_texts_are_refused():
     for command in filling(counts=(1, 20)):
         store.call(command, 2)
         _, dumped = store.call([b"DUMP", command[1]], 2)
-        for place in range(0, len(dumped), max(1, len(dumped) // 10)):
-            damaged = dumped[:place] + bytes((dumped[place] ^ 1,)) + dumped[place + 1 :]
+        for index in range(0, len(dumped), max(1, len(dumped) // 10)):
+            damaged = dumped[:index] + bytes((dumped[index] ^ 1,)) + dumped[index + 1 :]
             assert store.call([b"RESTORE", b"new", b"0", damaged], 2)[0] == "-"

@@ -92,8 +92,8 @@ def test_junk_is_read_alike_with_and_without_hiredis() -> None:
     for _ in range(3_000):
         data = bytearray(b"".join(wire(*random.choices((b"GET", b"", b"k", b"0", b"\r\n:1"), k=random.randrange(1, 4))) for _ in range(3)))
         for _ in range(random.randrange(4)):
-            place = random.randrange(len(data))
-            data[place : place + random.randrange(3)] = random.choice(
+            index = random.randrange(len(data))
+            data[index : index + random.randrange(3)] = random.choice(
                 (b"*", b"$", b"\r\n", b"+", b":", b"-", b"1", b"~", b"%", b"_", b"x", b"")
             )
         ours, fast = Parser(LARGEST), Parser(LARGEST, FastReader())

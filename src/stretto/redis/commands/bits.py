@@ -29,11 +29,11 @@ def _checked(database: Database, offset: int, width: int, only_reads: bool) -> i
 @command("SETBIT key offset value", _GROUP, "write", "denyoom")
 def setbit(database: Database, key: bytes, offset: bytes, value: bytes) -> Reply:
     """Sets or clears a bit of a string, and returns its former value."""
-    place = _checked(database, integer(offset, _BAD_OFFSET), 1, only_reads=False)
+    bit_offset = _checked(database, integer(offset, _BAD_OFFSET), 1, only_reads=False)
     if value not in (b"0", b"1"):
         fail("ERR bit is not an integer or out of range")
     data = database.view(key)
-    index, mask = place >> 3, 0x80 >> (place & 7)
+    index, mask = bit_offset >> 3, 0x80 >> (bit_offset & 7)
     byte = data[index] if index < len(data) else 0
     database.patch(key, index, bytes([byte | mask if value == b"1" else byte & ~mask]))
     return int(bool(byte & mask))
@@ -42,9 +42,9 @@ def setbit(database: Database, key: bytes, offset: bytes, value: bytes) -> Reply
 @command("GETBIT key offset", _GROUP, "readonly", "fast")
 def getbit(database: Database, key: bytes, offset: bytes) -> Reply:
     """Returns a bit of a string."""
-    place = _checked(database, integer(offset, _BAD_OFFSET), 1, only_reads=True)
+    bit_offset = _checked(database, integer(offset, _BAD_OFFSET), 1, only_reads=True)
     data = database.view(key)
-    return data[place >> 3] >> (7 - (place & 7)) & 1 if place >> 3 < len(data) else 0
+    return data[bit_offset >> 3] >> (7 - (bit_offset & 7)) & 1 if bit_offset >> 3 < len(data) else 0
 
 
 def _range(size: int, start: int, end: int) -> tuple[int, int]:
@@ -103,14 +103,14 @@ def bitpos(database: Database, key: bytes, bit: bytes, *options: bytes) -> Reply
     data = database.view(key)
     if database.find(key) is None:
         return -1 if wanted else 0
-    part, place = _selected(data, start, end, unit, 1 - wanted)
+    part, bit_offset = _selected(data, start, end, unit, 1 - wanted)
     if not part:
         return -1
     rest = part.lstrip(b"\0" if wanted else b"\xff")
     if not rest:
         return len(data) * 8 if not wanted and len(options) < 2 else -1
     byte = rest[0] if wanted else ~rest[0] & 0xFF
-    return place + (len(part) - len(rest)) * 8 + 8 - byte.bit_length()
+    return bit_offset + (len(part) - len(rest)) * 8 + 8 - byte.bit_length()
 
 
 _OPERATIONS: dict[bytes, Callable[[int, int], int]] = {b"AND": and_, b"OR": or_, b"XOR": xor}
@@ -149,8 +149,8 @@ class _Field:
             fail(_BAD_TYPE)
         self.is_signed, self.width = found[1] == b"i", int(found[2])
         multiplied = offset[:1] == b"#"
-        place = integer(offset[multiplied:], _BAD_OFFSET) * (self.width if multiplied else 1)
-        self.offset = _checked(database, place, self.width, only_reads)
+        bit_offset = integer(offset[multiplied:], _BAD_OFFSET) * (self.width if multiplied else 1)
+        self.offset = _checked(database, bit_offset, self.width, only_reads)
         self._first, self.end = self.offset >> 3, (self.offset + self.width + 7) >> 3
         self._behind = self.end * 8 - self.offset - self.width  # bits of the last byte that follow it
 

@@ -118,7 +118,7 @@ def keys_of(entry: Entry, command: Sequence[bytes]) -> list[bytes]:
         start = words.index("numkeys") + 2
         found += command[start : start + int(command[start - 1])]
     if "[STORE" in words:
-        found += [command[place + 1] for place in range(2, len(command) - 1) if command[place].upper() in (b"STORE", b"STOREDIST")][-1:]
+        found += [command[index + 1] for index in range(2, len(command) - 1) if command[index].upper() in (b"STORE", b"STOREDIST")][-1:]
     return found
 
 

@@ -35,11 +35,11 @@ _MAX_IN_SQUARE: Final = 32
 """The maximum number of members of a square that a search for the nearest ones reads. A square with more is divided."""
 
 
-def _place(longitude: bytes, latitude: bytes) -> Coordinates:
-    place = Coordinates(floating(longitude), floating(latitude))
-    if any(abs(degrees) > limit for degrees, limit in zip(place, LIMITS, strict=True)):
-        fail(f"ERR invalid longitude,latitude pair {place.longitude:f},{place.latitude:f}")
-    return place
+def _point(longitude: bytes, latitude: bytes) -> Coordinates:
+    point = Coordinates(floating(longitude), floating(latitude))
+    if any(abs(degrees) > limit for degrees, limit in zip(point, LIMITS, strict=True)):
+        fail(f"ERR invalid longitude,latitude pair {point.longitude:f},{point.latitude:f}")
+    return point
 
 
 def _unit(name: bytes) -> float:
@@ -48,8 +48,8 @@ def _unit(name: bytes) -> float:
     return _UNITS[name.upper()]
 
 
-def _coordinates(place: Coordinates) -> Reply:
-    return [Decimal(f"{degrees:.17f}".rstrip("0").rstrip(".").encode()) for degrees in place]
+def _coordinates(point: Coordinates) -> Reply:
+    return [Decimal(f"{degrees:.17f}".rstrip("0").rstrip(".").encode()) for degrees in point]
 
 
 @command("GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]", _GROUP, "write", "denyoom", least=4)
@@ -63,7 +63,7 @@ def geoadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
         raise SyntaxFailure
     pairs: list[bytes] = []
     for longitude, latitude, member in zip(members[::3], members[1::3], members[2::3], strict=True):
-        pairs += (b"%d" % score_of(_place(longitude, latitude)), member)
+        pairs += (b"%d" % score_of(_point(longitude, latitude)), member)
     return zadd(database, key, *options, *pairs)
 
 
@@ -115,7 +115,7 @@ class _Search:
 
     def around(self, longitude: bytes, latitude: bytes) -> None:
         """Search around a point."""
-        self._centre, self._origin = _place(longitude, latitude), "place"
+        self._centre, self._origin = _point(longitude, latitude), "point"
 
     def around_member(self, member: bytes) -> None:
         """Search around a member. If there is nothing to search, it need not exist."""
@@ -167,7 +167,7 @@ class _Search:
         """Read an option that says where to search. Returns whether it is one, and fits the others."""
         left = len(remaining)
         is_box = self._extent is not None and self._extent[1] is not None
-        if option == b"FROMMEMBER" and left >= 1 and self._origin != "place":
+        if option == b"FROMMEMBER" and left >= 1 and self._origin != "point":
             self.around_member(remaining.pop())
         elif option == b"FROMLONLAT" and left >= 2 and self._origin != "member":
             self.around(remaining.pop(), remaining.pop())
@@ -199,7 +199,7 @@ class _Search:
     def _away(self, item: _Found) -> float:
         """How far a member is from the centre, in the unit of the search."""
         assert self._centre is not None
-        return distance(self._centre, item.place) / self._metres
+        return distance(self._centre, item.point) / self._metres
 
     def _find(self, area: Area) -> list[_Found]:
         """The members within the area."""
@@ -258,10 +258,10 @@ class _Search:
     def _within(self, estimate: Callable[[Coordinates], float | None], first: int, behind: int) -> Iterator[_Found]:
         """The members of a square, given by its scores, that are within the area."""
         for score, member in self._table.order.span((first, b""), (behind, b"")):
-            place = coordinates_of(score)
-            about = estimate(place)
+            point = coordinates_of(score)
+            about = estimate(point)
             if about is not None:
-                yield _Found(about, place, score, member)
+                yield _Found(about, point, score, member)
 
     def _told(self, item: _Found) -> Reply:
         if not self._additions:
@@ -269,7 +269,7 @@ class _Search:
         additions: dict[bytes, Callable[[], Reply]] = {
             b"WITHDIST": lambda: _length(self._away(item)),
             b"WITHHASH": lambda: int(item.score),
-            b"WITHCOORD": lambda: _coordinates(item.place),
+            b"WITHCOORD": lambda: _coordinates(item.point),
         }
         return [item.member, *(additions[name]() for name in _ADDITIONS if name in self._additions)]
 
@@ -278,7 +278,7 @@ class _Found(NamedTuple):
     """A member within the area, and about how far it is from the centre, in metres."""
 
     estimate: float
-    place: Coordinates
+    point: Coordinates
     score: float
     member: bytes
 

@@ -187,16 +187,16 @@ def xreadgroup(database: Database, *arguments: bytes) -> Reply:
     if b"GROUP" not in options:
         fail("ERR Missing GROUP option for XREADGROUP")
     name, consumer = options[b"GROUP"]
-    places = []
+    cursors = []
     for key, start in streams:
         stream, group = _group(database, key, name, " in XREADGROUP with GROUP option")
         if start == b"$":
             hint = "you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages."
             fail(f"ERR The $ ID is meaningless in the context of XREADGROUP: {hint} The $ ID would just return an empty result set.")
-        places.append((key, stream, group, None if start == b">" else parse_id(start)))
+        cursors.append((key, stream, group, None if start == b">" else parse_id(start)))
     now_ms = database.space.now_ms
     found = Streams()
-    for key, stream, group, after in places:
+    for key, stream, group, after in cursors:
         _consumer(database, key, group, consumer)
         if after is not None:
             found.append((key, _deliver_again(stream, group, consumer, after, count, now_ms)))

@@ -37,15 +37,15 @@ def pfadd(database: Database, key: bytes, *elements: bytes) -> Reply:
     else:
         _check(value)
     for element in elements:
-        changed |= _raise(database, key, *_place(element))
+        changed |= _raise(database, key, *_register_of(element))
     if changed:
         database.patch(key, _HEADER_BYTES - 1, bytes([_STALE]))
     return int(changed)
 
 
-def _raise(database: Database, key: bytes, place: int, least: int) -> bool:
+def _raise(database: Database, key: bytes, register: int, least: int) -> bool:
     """Let a register have at least this value. Returns whether that has changed it."""
-    at, shift = divmod(place * 6, 8)
+    at, shift = divmod(register * 6, 8)
     at += _HEADER_BYTES
     data = database.view(key)[at : at + 2]
     bits = int.from_bytes(data, "little")
@@ -106,7 +106,7 @@ def _hash(data: bytes) -> int:
     return value ^ value >> 47
 
 
-def _place(element: bytes) -> tuple[int, int]:
+def _register_of(element: bytes) -> tuple[int, int]:
     """The register of an element, and the value that it should have at least: how many zeros end the rest of the hash, plus one."""
     value = _hash(element)
     rest = value >> _BITS | 1 << _MAX_ZEROS

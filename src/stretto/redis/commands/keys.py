@@ -71,8 +71,8 @@ def randomkey(database: Database) -> Reply:
 @command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", _GROUP, "readonly", keys=None)
 def scan(database: Database, cursor: bytes, *options: bytes) -> Reply:
     """Returns the next cursor and some keys. A scan from cursor 0 back to 0 gives each key once."""
-    place, pattern, count, kind = _scan_options(cursor, options, with_type=True)
-    following, found = database.keys.page(place, count)
+    position, pattern, count, kind = _scan_options(cursor, options, with_type=True)
+    following, found = database.keys.page(position, count)
     matches = matcher(pattern, database.space.rules.glob_quirks).fullmatch
     return [
         b"%d" % following,
@@ -89,17 +89,17 @@ def scan_table(database: Database, table: Table[Value], cursor: bytes, options: 
     if not table:
         _cursor(cursor)
         return b"0", []
-    place, pattern, count, _ = _scan_options(cursor, options)
+    position, pattern, count, _ = _scan_options(cursor, options)
     is_counted = database.space.rules.scan_honours_small_count and b"COUNT" in map(bytes.upper, options[::2])
     if not is_counted or (count < _WHOLE and _encoding(table) in (b"listpack", b"intset")):
         count = max(count, _WHOLE)
-    following, found = table.page(place, count)
+    following, found = table.page(position, count)
     matches = matcher(pattern, database.space.rules.glob_quirks).fullmatch
     return b"%d" % following, [name for name in found if matches(name)]
 
 
 def _scan_options(cursor: bytes, options: tuple[bytes, ...], with_type: bool = False) -> tuple[int, bytes, int, bytes | None]:
-    place = _cursor(cursor)
+    position = _cursor(cursor)
     pattern, count, kind = b"*", 10, None
     remaining = list(reversed(options))
     while remaining:
@@ -118,7 +118,7 @@ def _scan_options(cursor: bytes, options: tuple[bytes, ...], with_type: bool = F
                 kind = value.lower()
             case _:
                 raise SyntaxFailure
-    return place, pattern, count, kind
+    return position, pattern, count, kind
 
 
 def _cursor(text: bytes) -> int:
@@ -144,7 +144,7 @@ def rename(database: Database, key: bytes, target: bytes) -> Reply:
     if value is None:
         fail("ERR no such key")
     if key != target:
-        _place(database, key, value, database, target)
+        _put_elsewhere(database, key, value, database, target)
         database.delete(key)
     return OK
 
@@ -160,7 +160,7 @@ def renamenx(database: Database, key: bytes, target: bytes) -> Reply:
     return 1
 
 
-def _place(database: Database, key: bytes, value: Value, other: Database, target: bytes) -> None:
+def _put_elsewhere(database: Database, key: bytes, value: Value, other: Database, target: bytes) -> None:
     """Put the value of a key elsewhere, with the time at which it expires."""
     expiry = database.expiry_of(key)
     other.put(target, value)
@@ -189,7 +189,7 @@ def copy(database: Database, source: bytes, target: bytes, *options: bytes) -> R
         value = bytes(value)
     elif type(value) is not bytes:
         value = value.copy(other.record)
-    _place(database, source, value, other, target)
+    _put_elsewhere(database, source, value, other, target)
     return 1
 
 
@@ -202,7 +202,7 @@ def move(database: Database, key: bytes, number: bytes) -> Reply:
     value = database.find(key)
     if value is None or other.find(key) is not None:
         return 0
-    _place(database, key, value, other, key)
+    _put_elsewhere(database, key, value, other, key)
     database.delete(key)
     return 1
 

@@ -99,8 +99,8 @@ def lrange(database: Database, key: bytes, start: bytes, stop: bytes) -> Reply:
 def lindex(database: Database, key: bytes, index: bytes) -> Reply:
     """Returns the element at an index; -1 is the last one."""
     items = database.read(key, List)
-    place = integer(index) if items else 0
-    return items.items[place] if -len(items) <= place < len(items) else None
+    position = integer(index) if items else 0
+    return items.items[position] if -len(items) <= position < len(items) else None
 
 
 @command("LSET key index element", _GROUP, "write", "denyoom")
@@ -109,10 +109,10 @@ def lset(database: Database, key: bytes, index: bytes, element: bytes) -> Reply:
     items = database.read(key, List)
     if not items:
         fail("ERR no such key")
-    place = integer(index)
-    if not -len(items) <= place < len(items):
+    position = integer(index)
+    if not -len(items) <= position < len(items):
         fail("ERR index out of range")
-    items.set(place, element)
+    items.set(position, element)
     database.changed(key)
     return OK
 
@@ -125,10 +125,10 @@ def linsert(database: Database, key: bytes, where: bytes, pivot: bytes, element:
     items = database.read(key, List)
     if not items:
         return 0
-    place = next(items.find(pivot), None)
-    if place is None:
+    position = next(items.find(pivot), None)
+    if position is None:
         return -1
-    items.insert(place + (where.upper() == b"AFTER"), element)
+    items.insert(position + (where.upper() == b"AFTER"), element)
     database.changed(key)
     return len(items)
 
@@ -190,7 +190,7 @@ def lpos(database: Database, key: bytes, element: bytes, *options: bytes) -> Rep
     size = len(items)
     found = list(items.find(element, reverse=rank < 0))
     if longest:
-        found = [place for place in found if (place if rank > 0 else size - 1 - place) < longest]
+        found = [position for position in found if (position if rank > 0 else size - 1 - position) < longest]
     found = found[abs(rank) - 1 :]
     if count is None:
         return found[0] if found else None

@@ -309,14 +309,14 @@ def read_request(
 def xread(database: Database, *arguments: bytes) -> Reply:
     """Returns the entries after an ID, for several streams. Waits for one with BLOCK."""
     _, count, streams = read_request(database, "XREAD", arguments)
-    places = []
+    cursors = []
     for key, start in streams:
         if start == b">":
             fail("ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
         stream = database.read(key, Stream)
-        places.append((key, stream, stream.last if start == b"$" else parse_id(start)))
+        cursors.append((key, stream, stream.last if start == b"$" else parse_id(start)))
     found = Streams()
-    for key, stream, after in places:
+    for key, stream, after in cursors:
         if entry_ids := stream.entries.range(following(after), LAST_ID, count):
             found.append((key, rows(stream, entry_ids)))
     return found or NO_LIST

@@ -315,7 +315,7 @@ def lcs(database: Database, first: bytes, second: bytes, *options: bytes) -> Rep
     if only_length:
         return len(common)
     if not indices:
-        return bytes(a[place] for place, _ in common)
+        return bytes(a[index] for index, _ in common)
     return _matches(common, shortest, with_lengths)
 
 
@@ -328,8 +328,8 @@ def _common(a: bytes, b: bytes) -> list[tuple[int, int]]:
     rows = [[0] * (len(b) + 1)]
     for byte in a:
         above, row = rows[-1], [0]
-        for place, other in enumerate(b):
-            row.append(above[place] + 1 if byte == other else max(above[place + 1], row[place]))
+        for index, other in enumerate(b):
+            row.append(above[index] + 1 if byte == other else max(above[index + 1], row[index]))
         rows.append(row)
     i, j, found = len(a), len(b), []
     while i and j:

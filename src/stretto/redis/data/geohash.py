@@ -70,9 +70,9 @@ def _edges(number: int, bits: int, limit: float) -> tuple[float, float]:
     return number / size * (limit + limit) - limit, (number + 1) / size * (limit + limit) - limit
 
 
-def square_of(place: Coordinates, bits: int, limits: Coordinates = LIMITS) -> Square:
+def square_of(point: Coordinates, bits: int, limits: Coordinates = LIMITS) -> Square:
     """The square that contains a point."""
-    column, row = (int((degrees + limit) / (limit + limit) * (1 << bits)) for degrees, limit in zip(place, limits, strict=True))
+    column, row = (int((degrees + limit) / (limit + limit) * (1 << bits)) for degrees, limit in zip(point, limits, strict=True))
     return Square(column, row, bits)
 
 
@@ -81,9 +81,9 @@ def _interleaved(column: int, row: int) -> int:
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)
 
 
-def score_of(place: Coordinates) -> int:
+def score_of(point: Coordinates) -> int:
     """Encode a point as a score."""
-    return square_of(place, FINEST).scores[0]
+    return square_of(point, FINEST).scores[0]
 
 
 @lru_cache(maxsize=1 << 15)
@@ -98,9 +98,9 @@ def _middle(number: int, limit: float) -> float:
     return max(-limit, min((low + high) / 2, limit))
 
 
-def geohash(place: Coordinates) -> bytes:
+def geohash(point: Coordinates) -> bytes:
     """The standard 11-character geohash of a point. The last character is always 0, as 52 bits are enough for 10."""
-    column, row, _ = square_of(place, FINEST, _WHOLE_EARTH)
+    column, row, _ = square_of(point, FINEST, _WHOLE_EARTH)
     number = _interleaved(column, row)
     return bytes(_ALPHABET[number >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
@@ -129,8 +129,8 @@ def estimates_from(centre: Coordinates) -> Callable[[Coordinates], float]:
     centre_longitude, centre_latitude = centre.longitude, centre.latitude
     half, around, across_centre = _RADIAN / 2, 2 * _RADIUS_M, math.cos(centre.latitude * _RADIAN)
 
-    def estimate(place: Coordinates) -> float:
-        longitude, latitude = place
+    def estimate(point: Coordinates) -> float:
+        longitude, latitude = point
         across, up = sin((longitude - centre_longitude) * half), sin((latitude - centre_latitude) * half)
         return around * asin(min(sqrt(up * up + across_centre * cos(latitude * _RADIAN) * across * across), 1.0))
 
@@ -161,15 +161,15 @@ class Area(NamedTuple):
         centre, reach, width = self
         estimate = estimates_from(centre)
 
-        def within_circle(place: Coordinates) -> float | None:
-            found = estimate(place)
-            return None if found > reach - ESTIMATE_M and _is_farther(found, reach, centre, place) else found
+        def within_circle(point: Coordinates) -> float | None:
+            found = estimate(point)
+            return None if found > reach - ESTIMATE_M and _is_farther(found, reach, centre, point) else found
 
-        def within_box(place: Coordinates) -> float | None:
-            beside = Coordinates(centre.longitude, place.latitude)
-            if _distance_north(centre, place) > reach or _is_farther(estimates_from(beside)(place), width or 0.0, place, beside):
+        def within_box(point: Coordinates) -> float | None:
+            beside = Coordinates(centre.longitude, point.latitude)
+            if _distance_north(centre, point) > reach or _is_farther(estimates_from(beside)(point), width or 0.0, point, beside):
                 return None
-            return estimate(place)
+            return estimate(point)
 
         return within_circle if width is None else within_box
 

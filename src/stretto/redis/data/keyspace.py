@@ -43,7 +43,7 @@ _IN_PLACE = 1_024
 """Strings from this length on are changed in place, so that a change costs as much as it changes, and undoing it too."""
 
 _TIME_BYTES = 8
-_PLACE_BYTES = 50
+_SLOT_BYTES = 50
 """The memory that a dict takes for a key, or for its value, in bytes."""
 
 Function = tuple[bytes, bytes, bytes, tuple[bytes, ...]]
@@ -75,7 +75,7 @@ class Database:
         self.next_due_ms = _NEVER
 
     def __sizeof__(self) -> int:
-        return sum(weight_of(part, len(self.keys), _PLACE_BYTES) for part in (self.keys.items, self.keys.items.values()))
+        return sum(weight_of(part, len(self.keys), _SLOT_BYTES) for part in (self.keys.items, self.keys.items.values()))
 
     # Reading
 

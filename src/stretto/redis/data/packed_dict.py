@@ -21,7 +21,7 @@ keep_whole(__name__)
 
 _MAX_BYTES = 384
 """The size of a chunk that has more than one name, in bytes."""
-_PLACE_BYTES = 100
+_SLOT_BYTES = 100
 """The memory that a chunk takes besides its contents, with its bound, in bytes."""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -54,7 +54,7 @@ class PackedDict(MutableMapping[bytes, bytes]):
         return self._count
 
     def __sizeof__(self) -> int:
-        return self._bytes + len(self._chunks) * _PLACE_BYTES
+        return self._bytes + len(self._chunks) * _SLOT_BYTES
 
     def get(self, name: bytes, default: Any = None) -> Any:
         """The value of a name, or `default`."""
@@ -72,23 +72,23 @@ class PackedDict(MutableMapping[bytes, bytes]):
 
     def exchange(self, name: bytes, value: bytes) -> bytes | None:
         """Set the value of a name, and return the one that it had."""
-        place, texts, index, is_there = self._find(name)
+        chunk_index, texts, index, is_there = self._find(name)
         former = texts[index + 1] if is_there else None
         texts[index : index + 2 * is_there] = name, value
-        self._keep(place, texts)
+        self._keep(chunk_index, texts)
         self._count += not is_there
         return former
 
     def __delitem__(self, name: bytes) -> None:
-        place, texts, index, is_there = self._find(name)
+        chunk_index, texts, index, is_there = self._find(name)
         if not is_there:
             raise KeyError(name)
         del texts[index : index + 2]
         if texts or not self._bounds:
-            self._keep(place, texts)
+            self._keep(chunk_index, texts)
         else:
-            self._bytes -= len(self._chunks.pop(place))
-            del self._bounds[max(place - 1, 0)]
+            self._bytes -= len(self._chunks.pop(chunk_index))
+            del self._bounds[max(chunk_index - 1, 0)]
         self._count -= 1
 
     def __iter__(self) -> Iterator[bytes]:
@@ -105,17 +105,17 @@ class PackedDict(MutableMapping[bytes, bytes]):
 
     def _find(self, name: bytes) -> tuple[int, list[bytes], int, bool]:
         """The index of the chunk for a name, its texts, the index among them at which the name belongs, and whether it is there."""
-        place = bisect_right(self._bounds, name)
-        texts = _unpack(self._chunks[place])
+        chunk_index = bisect_right(self._bounds, name)
+        texts = _unpack(self._chunks[chunk_index])
         index = 2 * bisect_left(texts[::2], name)
-        return place, texts, index, index < len(texts) and texts[index] == name
+        return chunk_index, texts, index, index < len(texts) and texts[index] == name
 
-    def _keep(self, place: int, texts: list[bytes]) -> None:
+    def _keep(self, chunk_index: int, texts: list[bytes]) -> None:
         """Replace a chunk by these texts, in several chunks if they are too large for one."""
         chunks, bounds = _divided(texts)
-        self._bytes += sum(map(len, chunks)) - len(self._chunks[place])
-        self._chunks[place : place + 1] = chunks
-        self._bounds[place:place] = bounds
+        self._bytes += sum(map(len, chunks)) - len(self._chunks[chunk_index])
+        self._chunks[chunk_index : chunk_index + 1] = chunks
+        self._bounds[chunk_index:chunk_index] = bounds
 
 
 def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:

@@ -68,13 +68,13 @@ class PackedList:
     def __setitem__(self, index: int, value: bytes) -> None:
         """Replace the value at an index that exists; -1 is the last one."""
         index = index % len(self) - len(self._left)
-        place, offset = divmod(index, _CHUNK)
+        chunk_index, offset = divmod(index, _CHUNK)
         if index < 0:
             self._left[-1 - index - len(self._left)] = value
-        elif place < len(self._chunks):
-            texts = _unpack(self._chunks[place])
+        elif chunk_index < len(self._chunks):
+            texts = _unpack(self._chunks[chunk_index])
             texts[offset] = value
-            self._chunks[place] = _pack(texts)
+            self._chunks[chunk_index] = _pack(texts)
         else:
             self._right[index - len(self._chunks) * _CHUNK] = value
 

@@ -118,8 +118,8 @@ def _decompressed(data: bytes, size: int) -> bytes:
         start = len(found) - ((control & 0x1F) << 8 | reader.take(1)[0]) - 1
         if start < 0:
             break
-        for place in range(start, start + length + 2):  # it may repeat what it has just added
-            found.append(found[place])
+        for index in range(start, start + length + 2):  # it may repeat what it has just added
+            found.append(found[index])
     if len(found) != size:
         raise ValueError("Failed loading library data")
     return bytes(found)

@@ -43,11 +43,11 @@ class ScanOrder:
         checksum = crc32(name)
         chunk = bisect_right(self._bounds, checksum)
         names, sums = self._names[chunk], self._sums[chunk]
-        place = bisect_right(sums, checksum)
-        if place and sums[place - 1] == checksum:
-            place = bisect_left(names, name, bisect_left(sums, checksum), place)
-        names.insert(place, name)
-        sums.insert(place, checksum)
+        position = bisect_right(sums, checksum)
+        if position and sums[position - 1] == checksum:
+            position = bisect_left(names, name, bisect_left(sums, checksum), position)
+        names.insert(position, name)
+        sums.insert(position, checksum)
         if len(names) > _CHUNK and (middle := bisect_left(sums, sums[len(sums) // 2])):
             self._bounds.insert(chunk, sums[middle])
             self._names[chunk : chunk + 1] = names[:middle], names[middle:]
@@ -58,10 +58,10 @@ class ScanOrder:
         checksum = crc32(name)
         chunk = bisect_right(self._bounds, checksum)
         names, sums = self._names[chunk], self._sums[chunk]
-        place = bisect_left(sums, checksum)
-        if names[place] != name:
-            place = bisect_left(names, name, place, bisect_right(sums, checksum))
-        del names[place], sums[place]
+        position = bisect_left(sums, checksum)
+        if names[position] != name:
+            position = bisect_left(names, name, position, bisect_right(sums, checksum))
+        del names[position], sums[position]
         if not names and self._bounds:
             del self._names[chunk], self._sums[chunk], self._bounds[max(chunk - 1, 0)]
 

@@ -24,30 +24,30 @@ Item: TypeAlias = tuple[int, bytes, int, bytes, int | None]
 """The number of a database, a key, its frozen value, and when it expires, in milliseconds since 1970."""
 
 _KINDS: Final[tuple[type[Any], ...]] = (bytes, Hash, List, Set, SortedSet, Stream)
-_PLACES: Final = {kind: place for place, kind in enumerate(_KINDS)} | {bytearray: 0}
-_STREAM: Final = _PLACES[Stream]
+_KIND_INDICES: Final = {kind: position for position, kind in enumerate(_KINDS)} | {bytearray: 0}
+_STREAM: Final = _KIND_INDICES[Stream]
 _PART = 10_000
 """About how many keys are sorted at a time."""
 
 _decode_stream: Final = msgspec.msgpack.Decoder(StreamState).decode
-_decode_place: Final = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0)], Annotated[int, msgspec.Meta(ge=0)]]).decode
+_decode_cursor: Final = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0)], Annotated[int, msgspec.Meta(ge=0)]]).decode
 
 
 def freeze(value: Value) -> Frozen:
     """A value as plain data."""
-    place = _PLACES[type(value)]
-    if not place:
-        return place, bytes(value)
-    return place, encode(value.state()) if place == _STREAM else value.packed()
+    position = _KIND_INDICES[type(value)]
+    if not position:
+        return position, bytes(value)
+    return position, encode(value.state()) if position == _STREAM else value.packed()
 
 
 def thaw(frozen: Frozen, record: Record) -> Value:
     """The value that `freeze` was given."""
-    place, packed = frozen
-    if not place:
+    position, packed = frozen
+    if not position:
         return packed
-    value = _KINDS[place](record)
-    if place == _STREAM:
+    value = _KINDS[position](record)
+    if position == _STREAM:
         value.load(_decode_stream(packed))
     else:
         value.load_packed(packed)
@@ -93,8 +93,8 @@ class KeyspacePast(ContainerPast):
 
     def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
         state: list[bytes] = []
-        place, start = _decode_place(after) if after else (0, 0)
-        for number, keys in self._parts[place:]:
+        position, start = _decode_cursor(after) if after else (0, 0)
+        for number, keys in self._parts[position:]:
             values, expiries = self._databases[number]
             for index in range(start, len(keys)):
                 key = keys[index]
@@ -102,8 +102,8 @@ class KeyspacePast(ContainerPast):
                 state.append(encode((number, key, *(value if type(value) is tuple else freeze(value)), expiries.get(key))))
                 room -= len(state[-1])
                 if room <= 0:
-                    return array(state), encode((place, index + 1))
-            place, start = place + 1, 0
+                    return array(state), encode((position, index + 1))
+            position, start = position + 1, 0
         return array(state), None
 
 

@@ -44,7 +44,7 @@ _NO_ITEMS, _NO_VALUES = _pack({}), _pack([])
 _MAX_PACKED_BYTES = 512
 """The maximum size of a packed value, in bytes. Repacking a larger one would cost too much."""
 _LAST_CURSOR = (1 << 32) - 1
-_PLACE_BYTES = 100
+_SLOT_BYTES = 100
 """The memory that a dict and an index take for a name, in bytes."""
 _PAIR_BYTES = 90
 """The memory that a member takes in the order of a sorted set, in bytes."""
@@ -89,7 +89,7 @@ class Table(Generic[V]):
 
     def __sizeof__(self) -> int:
         return (
-            object.__sizeof__(self) + weight_of(self.items, len(self.items), _PLACE_BYTES) + weight_of(self.items.values(), len(self.items))
+            object.__sizeof__(self) + weight_of(self.items, len(self.items), _SLOT_BYTES) + weight_of(self.items.values(), len(self.items))
         )
 
     def put(self, name: bytes, value: V) -> bool:
@@ -499,17 +499,17 @@ class List:
         self._record((setattr, self, "_kept", self._kept))
         self.load(values)
 
-    def drop(self, places: Sequence[int]) -> None:
+    def drop(self, indices: Sequence[int]) -> None:
         """Remove the values at these ascending indices. The undo step holds only the removed values."""
         items = list(self.items)
-        self._record((List._put_back, self, [(place, items[place]) for place in places]))
-        bounds = pairwise([-1, *places, len(items)])
+        self._record((List._put_back, self, [(index, items[index]) for index in indices]))
+        bounds = pairwise([-1, *indices, len(items)])
         self._refill(list(chain.from_iterable(items[after + 1 : before] for after, before in bounds)))
 
     def _put_back(self, removed: Sequence[tuple[int, bytes]]) -> None:
         items, kept = list[bytes](), iter(self.items)
-        for place, value in removed:
-            items += islice(kept, place - len(items))
+        for index, value in removed:
+            items += islice(kept, index - len(items))
             items.append(value)
         self._refill([*items, *kept])
 
@@ -552,8 +552,8 @@ class List:
         items = self.items
         if reverse:
             last = len(items) - 1
-            return (last - place for place, item in enumerate(reversed(items)) if item == value)
-        return (place for place, item in enumerate(items) if item == value)
+            return (last - index for index, item in enumerate(reversed(items)) if item == value)
+        return (index for index, item in enumerate(items) if item == value)
 
 
 Value: TypeAlias = Any

@@ -35,7 +35,7 @@ from stretto.redis.store import Answer, CommandBatch
 RETRY_SECONDS = 10.0
 """The interval after which a blocked command is always retried, in seconds: replicas unmark keys that are not requested again."""
 
-Place: TypeAlias = tuple[int, bytes, str]
+WaitKey: TypeAlias = tuple[int, bytes, str]
 """A database, a key, and the type of value that is waited for; "" if it is for the end of a stream."""
 
 Queue: TypeAlias = object
@@ -82,55 +82,55 @@ class Waiting:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._places: dict[Place, dict[Queue, dict[Waiter, None]]] = {}
+        self._queues_by_key: dict[WaitKey, dict[Queue, dict[Waiter, None]]] = {}
         self.count = 0
         self._looking = 0  # outstanding requests of `look`
 
     def add(self, waiter: Waiter) -> None:
         """Register a waiter."""
         self.count += 1
-        for place in waiter.places:
-            self._places.setdefault(place, {}).setdefault(waiter.queue, {})[waiter] = None
+        for wait_key in waiter.wait_keys:
+            self._queues_by_key.setdefault(wait_key, {}).setdefault(waiter.queue, {})[waiter] = None
 
     def remove(self, waiter: Waiter) -> None:
         """Unregister a waiter."""
         self.count -= 1
-        for place in waiter.places:
-            queues = self._places[place]
+        for wait_key in waiter.wait_keys:
+            queues = self._queues_by_key[wait_key]
             del queues[waiter.queue][waiter]
             if not queues[waiter.queue]:
                 del queues[waiter.queue]
             if not queues:
-                del self._places[place]
+                del self._queues_by_key[wait_key]
 
-    def wake(self, places: Iterable[Place]) -> None:
+    def wake(self, wait_keys: Iterable[WaitKey]) -> None:
         """Retry the waiters of these keys, which have changed."""
-        for place in places:
-            for queue in tuple(self._places.get(place, {})):
-                self.try_first(place, queue)
+        for wait_key in wait_keys:
+            for queue in tuple(self._queues_by_key.get(wait_key, {})):
+                self.try_first(wait_key, queue)
 
     def look(self) -> None:
         """Poll the awaited keys for elements that no event has reported."""
         if self._looking:
             return
-        for place, queues in self._places.items():
-            database, key, kind = place
+        for wait_key, queues in self._queues_by_key.items():
+            database, key, kind = wait_key
             for queue in queues if kind else ():
                 if not isinstance(queue, Waiter):
                     command = [*_LOOKING[kind], key]
-                elif place == queue.places[0]:
+                elif wait_key == queue.wait_keys[0]:
                     command = list(queue.command)  # XREAD takes nothing
                 else:
                     continue
                 self._looking += 1
-                self._backend.call(("read", database, 2, [command]), partial(self._on_look, place, queue))
+                self._backend.call(("read", database, 2, [command]), partial(self._on_look, wait_key, queue))
 
-    def _on_look(self, place: Place, queue: Queue, outcome: bytes | StrettoError) -> None:
+    def _on_look(self, wait_key: WaitKey, queue: Queue, outcome: bytes | StrettoError) -> None:
         self._looking -= 1
-        waiters = self._places.get(place, {}).get(queue)
+        waiters = self._queues_by_key.get(wait_key, {}).get(queue)
         if waiters and isinstance(outcome, bytes) and not next(iter(waiters)).is_trying:  # else the next might overtake the first
             for waiter in list(islice(waiters, _served(queue, _decode(outcome).reply))):
-                waiter.try_now(woken_at=place)
+                waiter.try_now(woken_at=wait_key)
 
     def call(self, call: Sequence[Any], done: Done) -> None:
         """Like `Backend.call`, but the clients that this call may unblock are served right behind it, before any later command."""
@@ -179,18 +179,18 @@ class Waiting:
             queue
             for key in named_keys(entry, command)
             for kind in kinds
-            for name, queue in self._places.get((database, key, kind), {}).items()
+            for name, queue in self._queues_by_key.get((database, key, kind), {}).items()
             if not isinstance(name, Waiter) or entry.name == b"XADD"  # who reads a stream for no group takes nothing from later ones
         ]
         return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
 
-    def try_first(self, place: Place, queue: Queue) -> None:
+    def try_first(self, wait_key: WaitKey, queue: Queue) -> None:
         """Retry the first waiter of this queue. None overtakes a waiter whose batch is outstanding, since that may have to be repeated."""
-        for waiter in self._places.get(place, {}).get(queue, ()):
+        for waiter in self._queues_by_key.get(wait_key, {}).get(queue, ()):
             if waiter.put_off is not None:
-                return waiter.put_off.append(place)
+                return waiter.put_off.append(wait_key)
             if waiter.is_ready:
-                return waiter.try_now(woken_at=place)
+                return waiter.try_now(woken_at=wait_key)
         return None
 
 
@@ -212,15 +212,15 @@ def _served(queue: Queue, reply: bytes) -> int:
 class Waiter:
     """A blocking command of a client.
 
-    `places`, `queue`: where it waits, once it has found nothing; `is_trying`: an attempt is under way, or about to be sent;
+    `wait_keys`, `queue`: where it waits, once it has found nothing; `is_trying`: an attempt is under way, or about to be sent;
     `put_off`: the keys for which its queue is to be tried after its batch; None if no batch is outstanding.
     """
 
     def __init__(self, backend: Backend, waiting: Waiting, client: BlockedClient, command: Command) -> None:
-        self.places: tuple[Place, ...] = ()
+        self.wait_keys: tuple[WaitKey, ...] = ()
         self.queue: Queue = None
         self.is_trying = False
-        self.put_off: list[Place] | None = None
+        self.put_off: list[WaitKey] | None = None
         self._backend = backend
         self._waiting = waiting
         self._client = client
@@ -242,7 +242,7 @@ class Waiter:
         """The bytes that an attempt adds to a request, at most."""
         return len(msgspec.msgpack.encode(self.command)) + _ATTEMPT_BYTES
 
-    def try_now(self, *, woken_at: Place | None = None) -> None:
+    def try_now(self, *, woken_at: WaitKey | None = None) -> None:
         """Let the replicas execute the command, if there is something for it. `woken_at`: where an element has come."""
         if not self.is_trying:
             self.is_trying = True
@@ -250,24 +250,24 @@ class Waiter:
 
     def resume(self) -> None:
         """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
-        if not self.places or self._is_overdue:
+        if not self.wait_keys or self._is_overdue:
             self.try_now()
 
-    def _try(self, woken_at: Place | None) -> None:
+    def _try(self, woken_at: WaitKey | None) -> None:
         client = self._client
         if client.has_gone:
             client.drop("it has gone while it waited")
-            self._waiting.wake(self.places)  # it may have been woken in place of another
+            self._waiting.wake(self.wait_keys)  # it may have been woken in place of another
         elif self._backend.pause.holds(self.command):
             self.is_trying = False
             if self._last is not None and not self._is_overdue:
                 self.end(self._last)
         else:
             client.note_sent()
-            call = ("attempt", client.database, client.protocol, self.command, bool(self.places))
+            call = ("attempt", client.database, client.protocol, self.command, bool(self.wait_keys))
             self._backend.call(call, partial(self._on_attempt, woken_at))
 
-    def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
+    def _on_attempt(self, woken_at: WaitKey | None, outcome: bytes | StrettoError) -> None:
         self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
 
     def batch(self) -> CommandBatch:
@@ -284,10 +284,10 @@ class Waiter:
 
     def on_batch_reply(self, outcome: bytes | StrettoError) -> None:
         """Handle the reply to its batch."""
-        places, self.put_off = self.put_off or [], None
+        wait_keys, self.put_off = self.put_off or [], None
         self._on_outcome(self._as_attempt(_decode(outcome)) if isinstance(outcome, bytes) else outcome)
-        for place in dict.fromkeys(places):
-            self._waiting.try_first(place, self.queue)
+        for wait_key in dict.fromkeys(wait_keys):
+            self._waiting.try_first(wait_key, self.queue)
 
     def _as_attempt(self, answer: Answer) -> Answer:
         """Convert a batch's reply to an attempt's. An empty result or a wrong type does not end the wait.
@@ -303,7 +303,7 @@ class Waiter:
             answer = Answer(0, answer.selected, answer.last_event, b"")
         return answer
 
-    def _on_outcome(self, answer: Answer | StrettoError, woken_at: Place | None = None) -> None:
+    def _on_outcome(self, answer: Answer | StrettoError, woken_at: WaitKey | None = None) -> None:
         self.is_trying = False
         client = self._client
         client.note_answered()
@@ -322,19 +322,19 @@ class Waiter:
             client.drop("it has gone while it waited")
         else:
             self.command = answer.again or self.command
-            if not self.places:
+            if not self.wait_keys:
                 self._begin(answer.last_event)
             if events.have_passed(answer.last_event):  # and this one was not woken, since it was busy with this attempt
                 self.try_now()
         events.note(answer.last_event)
 
-    def _pass_on(self, answer: Answer | StrettoError, woken_at: Place | None) -> None:
+    def _pass_on(self, answer: Answer | StrettoError, woken_at: WaitKey | None) -> None:
         """After this waiter has left, retry the next ones wherever no event may report the remaining elements."""
         if isinstance(self.queue, bytes):  # what a consumer takes is no event
-            for place in self.places:
-                if place[-1]:  # it also waited on this key for the end of the stream
-                    self._waiting.try_first(place, self.queue)
-        elif woken_at is not None and (len(self.places) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
+            for wait_key in self.wait_keys:
+                if wait_key[-1]:  # it also waited on this key for the end of the stream
+                    self._waiting.try_first(wait_key, self.queue)
+        elif woken_at is not None and (len(self.wait_keys) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
             self._waiting.try_first(woken_at, self.queue)
 
     def _begin(self, event: int) -> None:
@@ -345,7 +345,7 @@ class Waiter:
             self.queue = self if group is None else group  # who reads for no group takes nothing from others
         kinds = (entry.group,) if group is None else (entry.group, "")
         keys = awaited_keys(entry, self.command)
-        self.places = tuple(dict.fromkeys((self._client.database, key, kind) for key in keys for kind in kinds))
+        self.wait_keys = tuple(dict.fromkeys((self._client.database, key, kind) for key in keys for kind in kinds))
         self._waiting.add(self)
         self._client.read_on()  # the end of its connection comes behind all that it has sent
         self._backend.events.follow(event)
@@ -385,7 +385,7 @@ class Waiter:
         for timer in (self._timeout, self._again):
             if timer is not None:
                 timer.cancel()
-        if self.places:
+        if self.wait_keys:
             self._waiting.remove(self)
         for tell in self._watchers:
             asyncio.get_running_loop().call_soon(tell, outcome)

@@ -231,7 +231,7 @@ def _plain(value: Any, text: Callable[[bytes], Any], depth: int = 0) -> Any:
         raise ValueError("the data is nested too deep")
     items = dict(value.items())
     if items and items.keys() == set(range(1, len(items) + 1)):
-        return [_plain(items[place], text, depth + 1) for place in range(1, len(items) + 1)]
+        return [_plain(items[index], text, depth + 1) for index in range(1, len(items) + 1)]
     names = {key if isinstance(key, bytes) else str(key).encode(): item for key, item in items.items()}
     return {text(name): _plain(names[name], text, depth + 1) for name in sorted(names)}
 

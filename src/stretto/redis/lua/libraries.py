@@ -100,9 +100,9 @@ def _table_in_json(rules: Rules, table: Any, depth: int) -> Iterator[bytes]:
             _fail("Cannot serialise table: excessively sparse array")
         at = dict(table.items()).get if rules.cjson_raw_arrays else table.__getitem__  # which asks __index about a hole
         yield b"["
-        for place in range(1, last + 1):
-            yield from _json(rules, at(place), depth + 1)
-            yield b"," if place < last else b"]"
+        for index in range(1, last + 1):
+            yield from _json(rules, at(index), depth + 1)
+            yield b"," if index < last else b"]"
         return
     if any(isinstance(key, bool) or not isinstance(key, bytes | int | float) for key in keys):
         _fail("Cannot serialise boolean: table key must be a number or string")
@@ -230,8 +230,8 @@ def _packed(value: Any, depth: int) -> Iterator[bytes]:
         keys = list(value)
         if all(map(_is_index, keys)) and max(keys, default=0) == len(keys):
             yield _head(len(keys), 0x90, 16, (None, 0xDC, 0xDD))
-            for place in range(1, len(keys) + 1):
-                yield from _packed(value[place], depth + 1)
+            for index in range(1, len(keys) + 1):
+                yield from _packed(value[index], depth + 1)
         else:
             yield _head(len(keys), 0x80, 16, (None, 0xDE, 0xDF))
             for pair in _items(value):
@@ -256,7 +256,7 @@ def _packed_number(number: float) -> bytes:
             return pack("b", whole)
         codes = ((0xCC, "B"), (0xCD, "H"), (0xCE, "I"), (0xCF, "Q")) if whole > 0 else ((0xD0, "b"), (0xD1, "h"), (0xD2, "i"), (0xD3, "q"))
         bits = whole.bit_length() if whole > 0 else (~whole).bit_length() + 1
-        code, form = next(found for place, found in enumerate(codes) if bits <= 8 << place)
+        code, form = next(found for index, found in enumerate(codes) if bits <= 8 << index)
         return pack(">B" + form, code, whole)
     try:
         short = pack(">Bf", 0xCA, number)
@@ -338,7 +338,7 @@ class _Unpacking:
         if size * (2 if kind == "map" else 1) > len(self._data) - self.at:
             _fail("Missing bytes in input.")
         if kind == "array":
-            return self._lua.table_from({place: item for place in range(1, size + 1) if (item := self.next(depth + 1)) is not None})
+            return self._lua.table_from({index: item for index in range(1, size + 1) if (item := self.next(depth + 1)) is not None})
         pairs = [(self.next(depth + 1), self.next(depth + 1)) for _ in range(size)]
         table = self._lua.table_from({})
         for key, item in pairs:
@@ -375,8 +375,8 @@ def _packed_text(arguments: Sequence[Any]) -> bytes:
     return arguments[0] if isinstance(arguments[0], bytes) else b"%.14g" % arguments[0]
 
 
-def _whole(arguments: Sequence[Any], place: int, otherwise: int) -> int:
-    return int(arguments[place]) if len(arguments) > place and isinstance(arguments[place], int | float) else otherwise
+def _whole(arguments: Sequence[Any], index: int, otherwise: int) -> int:
+    return int(arguments[index]) if len(arguments) > index and isinstance(arguments[index], int | float) else otherwise
 
 
 # bit

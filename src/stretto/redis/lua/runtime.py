@@ -148,7 +148,7 @@ class _State:
             raise
 
     def _call_many(self, words: Any, count: int) -> Any:
-        return self._call(*(words[place + 1] for place in range(count)))
+        return self._call(*(words[index + 1] for index in range(count)))
 
     def _draw(self) -> float:
         if self._random is None:

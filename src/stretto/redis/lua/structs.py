@@ -32,26 +32,26 @@ class _Field(NamedTuple):
         return ("<" if self.order == "little" else ">") + self.letter
 
 
-def _wrong(function: str, place: int, problem: str) -> LibraryError:
-    return LibraryError(f"bad argument #{place + 1} to '{function}' ({problem})")
+def _wrong(function: str, position: int, problem: str) -> LibraryError:
+    return LibraryError(f"bad argument #{position + 1} to '{function}' ({problem})")
 
 
-def _text(function: str, arguments: Sequence[Any], place: int) -> bytes:
-    value = arguments[place] if place < len(arguments) else None
+def _text(function: str, arguments: Sequence[Any], position: int) -> bytes:
+    value = arguments[position] if position < len(arguments) else None
     if type(value) is bytes:
         return value
     if type(value) is int or type(value) is float:
         return b"%.14g" % value
-    raise _wrong(function, place, "string expected")
+    raise _wrong(function, position, "string expected")
 
 
-def _number(function: str, arguments: Sequence[Any], place: int) -> float:
-    if place < len(arguments) and type(arguments[place]) in (int, float, bytes):
+def _number(function: str, arguments: Sequence[Any], position: int) -> float:
+    if position < len(arguments) and type(arguments[position]) in (int, float, bytes):
         try:
-            return float(arguments[place])
+            return float(arguments[position])
         except ValueError:
             pass
-    raise _wrong(function, place, "number expected")
+    raise _wrong(function, position, "number expected")
 
 
 def _fields(function: str, arguments: Sequence[Any]) -> Iterator[_Field]:
@@ -75,19 +75,19 @@ def _fields(function: str, arguments: Sequence[Any]) -> Iterator[_Field]:
 
 
 def _pack(lua: Any, null: Any, arguments: Sequence[Any]) -> bytes:
-    packed, place = bytearray(), 0
+    packed, position = bytearray(), 0
     for field in _fields("pack", arguments):
         packed += bytes(-len(packed) % field.alignment + (field.letter == "x"))
         if field.letter == "x":
             continue
-        place += 1
+        position += 1
         if field.letter in "cs":
-            text = _text("pack", arguments, place)
+            text = _text("pack", arguments, position)
             if len(text) < field.size:
-                raise _wrong("pack", place + 1, "string too short")  # Redis names the next argument too
+                raise _wrong("pack", position + 1, "string too short")  # Redis names the next argument too
             packed += text[: field.size or None] + bytes(field.letter == "s")
         else:
-            packed += _packed_number(field, _number("pack", arguments, place))
+            packed += _packed_number(field, _number("pack", arguments, position))
     return bytes(packed)
 
 

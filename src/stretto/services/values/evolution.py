@@ -60,7 +60,7 @@ def check_same_meaning(old: Any, new: Any, where: str) -> None:
     """Raise TypeError if an old value may decode as the new type without an error, but as another value."""
     for path, part in _walk(inspect.type_info(new)):
         if isinstance(part, inspect.CustomType) and isinstance(part.cls, ModelUnion):
-            for record in (record for place, record in _records(old) if place == path):
+            for record in (record for record_path, record in _records(old) if record_path == path):
                 _check_union_member(record, part.cls, where)
     for before, after in _counterparts(old, new):
         name = after.cls.__name__
@@ -131,7 +131,7 @@ def _counterparts(old: Any, new: Any) -> Iterator[tuple[Any, Any]]:
     for find in (_records, _enums):
         successors = list(find(new))
         for path, before in find(old):
-            if candidates := [after for place, after in successors if place == path]:
+            if candidates := [after for record_path, after in successors if record_path == path]:
                 yield before, min(candidates, key=partial(_distance, before))
 
 
