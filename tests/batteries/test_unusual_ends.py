@@ -37,12 +37,12 @@ pytestmark = pytest.mark.usefixtures("no_yielding")
 
 
 @pytest.mark.parametrize(
-    ("take_it", "answer", "methods"),
+    ("take_it", "reply", "methods"),
     [(hold_async, (5, 10_000), ["acquire_lock", "release_lock"]), (take_async, Job(1, "report", b"", 0, 1), ["take_job", "return_job"])],
 )
-def test_lease_granted_after_cancellation_is_released(take_it: Callable[..., Any], answer: Any, methods: list[str]) -> None:
+def test_lease_granted_after_cancellation_is_released(take_it: Callable[..., Any], reply: Any, methods: list[str]) -> None:
     async def main() -> list[str]:
-        answers = asyncio.Event()
+        replies = asyncio.Event()
         calls: list[str] = []
 
         class Cluster:
@@ -50,8 +50,8 @@ def test_lease_granted_after_cancellation_is_released(take_it: Callable[..., Any
 
             async def call(self, method: Any, *arguments: Any) -> Any:
                 calls.append(method.__name__)
-                await answers.wait()
-                return answer
+                await replies.wait()
+                return reply
 
         async def work() -> None:
             async with take_it(cast(stretto.AsyncCluster, Cluster()), "report"):
@@ -62,7 +62,7 @@ def test_lease_granted_after_cancellation_is_released(take_it: Callable[..., Any
             await asyncio.sleep(0)
         working.cancel()
         await asyncio.wait([working])
-        answers.set()
+        replies.set()
         for _ in range(20):
             await asyncio.sleep(0)
         return calls

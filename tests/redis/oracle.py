@@ -128,12 +128,12 @@ class Connection:
 
     def call(self, command: Command) -> Reply:
         self.send(command)
-        return self.answer()
+        return self.reply()
 
     def send(self, command: Command) -> None:
         self._socket.sendall(b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in command))
 
-    def answer(self) -> Reply:
+    def reply(self) -> Reply:
         return read_reply(self._stream)
 
     def close(self) -> None:
@@ -506,7 +506,7 @@ def by_value(reply: Reply) -> Reply:
 
 
 def compare(
-    seed: int, seconds: float, tell: Callable[[str], None] = print, most: int = 1, only: str = "", mistakes: float = MISTAKES
+    seed: int, seconds: float, report: Callable[[str], None] = print, most: int = 1, only: str = "", mistakes: float = MISTAKES
 ) -> int:
     """Run random commands for so long; `only`, `mistakes`: see `Drawing`.
 
@@ -556,9 +556,11 @@ def compare(
                 if not equal and command[0].upper() not in known:
                     known.add(command[0].upper())
                     differences += 1
-                    tell(f"seed {seed}, RESP{protocol}: {sent}\n  redis:   {expected}\n  stretto: {found}")
+                    report(f"seed {seed}, RESP{protocol}: {sent}\n  redis:   {expected}\n  stretto: {found}")
                     key = command[1] if len(command) > 1 else b""
-                    tell("  before: " + "; ".join(b" ".join(past).decode(errors="replace") for past in history[:-1] if key in past)[-400:])
+                    report(
+                        "  before: " + "; ".join(b" ".join(past).decode(errors="replace") for past in history[:-1] if key in past)[-400:]
+                    )
                     break
             theirs.close()
     return -run if differences else run

@@ -187,16 +187,16 @@ needs_server = pytest.mark.skipif(
 @pytest.mark.parametrize("only", ["", "^stream|^generic"])
 @pytest.mark.thorough
 def test_replies_are_those_of_a_real_redis(only: str) -> None:
-    told: list[str] = []
-    assert compare(seed=20, seconds=SECONDS, tell=told.append, only=only) > 100, "\n".join(told)
+    reported: list[str] = []
+    assert compare(seed=20, seconds=SECONDS, report=reported.append, only=only) > 100, "\n".join(reported)
 
 
 @pytest.mark.thorough
 @needs_server
 @pytest.mark.parametrize("only", ["SORT", "GEO"])
 def test_commands_that_need_many_tries(only: str) -> None:
-    told: list[str] = []
-    assert compare(seed=21, seconds=SECONDS, tell=told.append, only=only) > 100, "\n".join(told)
+    reported: list[str] = []
+    assert compare(seed=21, seconds=SECONDS, report=reported.append, only=only) > 100, "\n".join(reported)
 
 
 @pytest.mark.thorough

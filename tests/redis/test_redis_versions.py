@@ -93,7 +93,7 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
     assert b":1\r\n" in ask(b"EVAL", b"return 1", b"0")
 
 
-def answers_of(version, *batches):
+def replies_of(version, *batches):
     """The replies to requests of commands, a second after each other, and the messages that they have published."""
     machine, replies = ServiceMachine(RedisStore), b""
     machine.change_version(version, 0, 0)
@@ -107,12 +107,12 @@ def answers_of(version, *batches):
 @pytest.mark.parametrize(("version", "expected"), [(1, b"$-1\r\n"), (2, b"$-1\r\n"), (3, b"$3\r\nnew\r\n")])
 def test_a_value_keeps_no_expiry_that_has_passed(version, expected):
     expiring = [f"SET {key} old PX 500" for key in (*range(MAX_EXPIRED), "last")]
-    assert answers_of(version, expiring, ["SET last new KEEPTTL", "GET last"])[0] == b"+OK\r\n" + expected
+    assert replies_of(version, expiring, ["SET last new KEEPTTL", "GET last"])[0] == b"+OK\r\n" + expected
 
 
 def test_a_key_that_has_expired_is_announced_before_it_is_replaced():
     expiring = [f"SET {key} old PX 500" for key in (*range(MAX_EXPIRED), "last")]
-    _, messages = answers_of(3, ["CONFIG SET notify-keyspace-events Ex", *expiring], ["SET last new"])
+    _, messages = replies_of(3, ["CONFIG SET notify-keyspace-events Ex", *expiring], ["SET last new"])
     assert messages[-1] == (b"__keyevent@0__:expired", b"last")
 
 
@@ -120,17 +120,17 @@ def test_a_key_that_has_expired_is_announced_before_it_is_replaced():
 @pytest.mark.parametrize("name", [b"PUBLISH", b"SPUBLISH"])
 def test_a_script_that_only_reads_publishes_nothing(version, name):
     """Readers may run such scripts."""
-    reply, messages = answers_of(version, [[b"EVAL_RO", b"return redis.call(ARGV[1], 'channel', 'text')", b"0", name]])
+    reply, messages = replies_of(version, [[b"EVAL_RO", b"return redis.call(ARGV[1], 'channel', 'text')", b"0", name]])
     assert (reply[:19], len(messages)) == ((b"-ERR Write commands", 0) if version > 2 else (b":0\r\n", 1))
 
 
-def answer_of(version, script):
-    return answers_of(version, [[b"EVAL", script, b"0"]])[0]
+def reply_of(version, script):
+    return replies_of(version, [[b"EVAL", script, b"0"]])[0]
 
 
 def test_next_gives_the_value_false():
     script = b"for _, value in next, cjson.decode('{\"paid\": false}') do return tostring(value) end"
-    assert [answer_of(version, script) for version in (3, 2)] == [b"$5\r\nfalse\r\n", b"$3\r\nnil\r\n"]
+    assert [reply_of(version, script) for version in (3, 2)] == [b"$5\r\nfalse\r\n", b"$3\r\nnil\r\n"]
 
 
 def test_no_handler_hides_that_the_kept_state_is_full():
@@ -139,18 +139,18 @@ def test_no_handler_hides_that_the_kept_state_is_full():
     local function build() return #select(2, pcall(string.rep, 'x', 2e7)) end
     return {select(2, xpcall(build, function() return 'failed' end)), select(2, xpcall(error, function() return 1 end))}
     """
-    assert answer_of(3, script) == b"*2\r\n:20000000\r\n:1\r\n"
+    assert reply_of(3, script) == b"*2\r\n:20000000\r\n:1\r\n"
 
 
 def test_errors_of_version_2_name_the_same_lines_of_the_sandbox():
-    assert b"sandbox:290:" in answer_of(2, b"xpcall()")
+    assert b"sandbox:290:" in reply_of(2, b"xpcall()")
 
 
 @pytest.mark.parametrize(("version", "length", "expected"), [(2, 100, 9), (3, 100, 2), (3, 10, 9)])
 def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, expected):
     """Else a hash of large values could not be scanned at all."""
     filling = [f"HSET hash {field} {'x' * length}" for field in range(9)]
-    assert answers_of(version, filling, ["HSCAN hash 0 COUNT 2"])[0].count(b"x" * length) == expected
+    assert replies_of(version, filling, ["HSCAN hash 0 COUNT 2"])[0].count(b"x" * length) == expected
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, 
     ],
 )
 def test_notifications_name_the_right_events(command, second, third):
-    found = [answers_of(version, ["RPUSH list a b", "CONFIG SET notify-keyspace-events KA", command])[1] for version in (2, 3)]
+    found = [replies_of(version, ["RPUSH list a b", "CONFIG SET notify-keyspace-events KA", command])[1] for version in (2, 3)]
     assert [b" ".join(text for _, text in messages) for messages in found] == [second, third]
 
 
@@ -171,11 +171,11 @@ def test_a_stack_that_has_overflowed_leaves_nothing_behind(earlier):
     """A replica that has started since then has not seen it."""
     start = b"local depth = 0 local function deep() depth = depth + 1 deep() end "
     runtime._kept.clear()
-    expected = answer_of(3, start + b"pcall(deep) return depth")
+    expected = reply_of(3, start + b"pcall(deep) return depth")
     runtime._kept.clear()
-    answer_of(3, start + earlier)
-    assert answer_of(3, start + b"pcall(deep) return depth") == expected
-    assert answer_of(3, start + b"deep()").startswith(b"-ERR user_script:1: stack overflow")
+    reply_of(3, start + earlier)
+    assert reply_of(3, start + b"pcall(deep) return depth") == expected
+    assert reply_of(3, start + b"deep()").startswith(b"-ERR user_script:1: stack overflow")
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_a_stack_that_has_overflowed_leaves_nothing_behind(earlier):
     ],
 )
 def test_libraries_take_what_those_of_redis_take(expression, expected):
-    assert answer_of(3, b"return tostring(%b)" % expression).split()[1] == expected
+    assert reply_of(3, b"return tostring(%b)" % expression).split()[1] == expected
 
 
 def test_a_loop_by_next_goes_through_a_large_table():
@@ -208,42 +208,42 @@ def test_a_loop_by_next_goes_through_a_large_table():
     for _ in next, t do sum = sum + 1 end
     return {sum, pairs_of_keys}
     """
-    assert answer_of(3, script) == b"*2\r\n:%d\r\n:16\r\n" % (2_500**2 + 5_002)
+    assert reply_of(3, script) == b"*2\r\n:%d\r\n:16\r\n" % (2_500**2 + 5_002)
 
 
 def test_two_tables_have_different_texts():
     script = b"local t = {} return table.concat({tostring(t), tostring({}), tostring(t), tostring(type), tostring(nil)}, ' ')"
     for _ in range(2):
-        assert b"\ntable: 0x00000001 table: 0x00000002 table: 0x00000001 function: 0x00000003 nil\r" in answer_of(3, script)
+        assert b"\ntable: 0x00000001 table: 0x00000002 table: 0x00000001 function: 0x00000003 nil\r" in reply_of(3, script)
 
 
 @pytest.mark.parametrize("table", [b"{big_number = '123'}", b"{verbatim_string = {format = 'txt', string = '123'}}"])
 def test_script_may_return_a_big_number_or_a_verbatim_string(table):
-    assert [answer_of(version, b"return " + table) for version in (2, 3)] == [b"*0\r\n", b"$3\r\n123\r\n"]
+    assert [reply_of(version, b"return " + table) for version in (2, 3)] == [b"*0\r\n", b"$3\r\n123\r\n"]
 
 
 @pytest.mark.parametrize("command", ["INCRBYFLOAT key", "HINCRBYFLOAT key field"])
 def test_a_sum_may_have_as_many_digits_as_in_redis(command):
-    assert answers_of(3, [f"{command} 1e4500"], [f"{command} 1"])[0].startswith(b"$4500\r\n9999999999999999999955925785")
-    assert answers_of(3, [f"{command} 0.{'1' * 6_000}"])[0] == b"-ERR value is not a valid float\r\n"
+    assert replies_of(3, [f"{command} 1e4500"], [f"{command} 1"])[0].startswith(b"$4500\r\n9999999999999999999955925785")
+    assert replies_of(3, [f"{command} 0.{'1' * 6_000}"])[0] == b"-ERR value is not a valid float\r\n"
 
 
 @pytest.mark.parametrize("version", [1, 3])
 def test_many_digits_before_a_letter_do_not_stop_a_replica(version):
-    assert answers_of(version, [f"ZADD key {'1' * 300_000}x member"])[0] == b"-ERR value is not a valid float\r\n"
+    assert replies_of(version, [f"ZADD key {'1' * 300_000}x member"])[0] == b"-ERR value is not a valid float\r\n"
 
 
 @pytest.mark.parametrize(("version", "expected"), [(2, b"0.6000000000000001"), (3, b"0.6")])
 def test_scores_are_added_in_the_order_of_redis(version, expected):
     filling = ["ZADD a 0.1 x 1 y 1 z", "ZADD b 0.2 x 1 y", "ZADD c 0.3 x", "ZUNIONSTORE sum 3 a b c"]
-    assert answers_of(version, filling, ["ZSCORE sum x"])[0].split()[1] == expected
+    assert replies_of(version, filling, ["ZSCORE sum x"])[0].split()[1] == expected
 
 
 @pytest.mark.parametrize(("version", "limit", "expected"), [(2, 2, 1), (3, 2, 3), (3, 0, 1), (3, 9, 1)])
 @pytest.mark.parametrize("kept", ["MAXLEN ~ 1", "MINID ~ 5"])
 def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept):
     filling = [f"XADD key {time} a b" for time in range(1, 6)]
-    assert answers_of(version, [*filling, f"XTRIM key {kept} LIMIT {limit}"], ["XLEN key"])[0] == b":%d\r\n" % expected
+    assert replies_of(version, [*filling, f"XTRIM key {kept} LIMIT {limit}"], ["XLEN key"])[0] == b":%d\r\n" % expected
 
 
 @pytest.mark.parametrize(
@@ -251,7 +251,7 @@ def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept)
 )
 def test_functions_of_a_newer_redis_are_restored(version, dump_version, expected):
     data = rdb_functions.dump([b"#!lua name=l\nredis.register_function('f', function() end)"])[:-10] + bytes([dump_version, 0])
-    assert answers_of(version, [[b"FUNCTION", b"RESTORE", data + rdb_functions.checksum(data)]])[0][:4] == expected
+    assert replies_of(version, [[b"FUNCTION", b"RESTORE", data + rdb_functions.checksum(data)]])[0][:4] == expected
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ def test_functions_of_a_newer_redis_are_restored(version, dump_version, expected
     ],
 )
 def test_a_value_that_looks_like_an_option_changes_no_notification(command, expected):
-    _, messages = answers_of(3, ["RPUSH left a b", "CONFIG SET notify-keyspace-events KA", command])
+    _, messages = replies_of(3, ["RPUSH left a b", "CONFIG SET notify-keyspace-events KA", command])
     assert b" ".join(text for _, text in messages) == expected
 
 
@@ -290,7 +290,7 @@ def test_a_value_that_looks_like_an_option_changes_no_notification(command, expe
 def test_version_4_has_the_notifications_of_redis(flags, command, third, fourth):
     filling = ["RPUSH list 2 1", "PFADD counted a", "XADD stream 1 a b", "XGROUP CREATE stream group 0"]
     filling += ["XREADGROUP GROUP group old STREAMS stream >", f"CONFIG SET notify-keyspace-events {flags}"]
-    found = [answers_of(version, filling, [command])[1] for version in (3, 4)]
+    found = [replies_of(version, filling, [command])[1] for version in (3, 4)]
     assert [b" ".join(text for _, text in messages) for messages in found] == [third, fourth]
 
 
@@ -300,27 +300,27 @@ def test_version_4_has_the_notifications_of_redis(flags, command, third, fourth)
 )
 def test_version_4_matches_patterns_as_redis_does(pattern, third, fourth):
     filling = [[b"SET", key, b"1"] for key in (b"", b"A", b"b", b"\xc3")]
-    assert [answers_of(version, filling, [[b"KEYS", pattern]])[0][:2] for version in (3, 4)] == [b"*%d" % third, b"*%d" % fourth]
+    assert [replies_of(version, filling, [[b"KEYS", pattern]])[0][:2] for version in (3, 4)] == [b"*%d" % third, b"*%d" % fourth]
 
 
 @pytest.mark.parametrize("command", ["GETBIT key {}", "BITFIELD_RO key GET u8 {}", "BITFIELD key SET u8 0 0 GET u8 {}"])
 def test_version_4_reads_all_bits_that_redis_has(command):
-    found = [answers_of(version, [command.format(offset)])[0] for version, offset in ((3, 2**31), (4, 2**32 - 1), (4, 2**32))]
+    found = [replies_of(version, [command.format(offset)])[0] for version, offset in ((3, 2**31), (4, 2**32 - 1), (4, 2**32))]
     assert [reply.endswith(b":0\r\n") for reply in found] == [False, True, False]
 
 
 @pytest.mark.parametrize("command", ["DUMP", "dump", "DUMP key", "MEMORY"])
 def test_a_command_of_a_later_version_is_unknown_whatever_its_arguments(command):
-    assert answers_of(1, [command])[0].startswith(b"-ERR unknown command")
+    assert replies_of(1, [command])[0].startswith(b"-ERR unknown command")
 
 
 @pytest.mark.parametrize("command", ["EVAL redis.call('config','get','x') 0", "EVAL_RO redis.call('restore','k','0','x') 0"])
 def test_a_command_of_a_later_version_is_unknown_to_scripts_too(command):
-    assert b"unknown command" in answers_of(1, [command])[0]
+    assert b"unknown command" in replies_of(1, [command])[0]
 
 
 def test_version_1_removes_with_the_lowest_count_as_its_release_did():
-    assert answers_of(1, ["RPUSH l a b a", f"LREM l {-(2**63)} a"])[0].endswith(b":2\r\n")
+    assert replies_of(1, ["RPUSH l a b a", f"LREM l {-(2**63)} a"])[0].endswith(b":2\r\n")
 
 
 @pytest.mark.parametrize("command", [b"ZADD z 0 0", b"ZINCRBY z 0 0"])
@@ -338,10 +338,10 @@ def test_an_equal_score_counts_as_a_change_however_the_set_is_packed(version, co
 
 def test_the_error_for_json_that_ends_in_an_escape_is_the_same_under_every_python():
     command = [b"EVAL", b"return cjson.decode(ARGV[1])", b"0", rb'["Jos\u00e9']
-    assert b"invalid token at character 2" in answers_of(9, [command])[0]
+    assert b"invalid token at character 2" in replies_of(9, [command])[0]
 
 
 def test_the_angle_between_infinities_does_not_depend_on_mpmath(monkeypatch):
     atan2 = functions._CONTEXT.atan2
     monkeypatch.setattr(functions._CONTEXT, "atan2", lambda y, x: atan2(y, x) + (y - y))  # NaN, as in mpmath 1.3
-    assert answers_of(9, [[b"EVAL", b"return 1000 * math.atan2(-1/0, -1/0)", b"0"]])[0] == b":-2356\r\n"
+    assert replies_of(9, [[b"EVAL", b"return 1000 * math.atan2(-1/0, -1/0)", b"0"]])[0] == b":-2356\r\n"

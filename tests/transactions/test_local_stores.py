@@ -38,14 +38,14 @@ class Connection:
         return self
 
     def start(self, method, *arguments):
-        answer, future = self.perform(Ask(self._group, method, arguments)), Future()
-        (future.set_exception if isinstance(answer, StrettoError) else future.set_result)(answer)
+        reply, future = self.perform(Ask(self._group, method, arguments)), Future()
+        (future.set_exception if isinstance(reply, StrettoError) else future.set_result)(reply)
         return future
 
     async def call(self, method, *arguments):
-        answer = self.start(method, *arguments)
+        reply = self.start(method, *arguments)
         await asyncio.sleep(0)
-        return answer.result()
+        return reply.result()
 
 
 def connect(world, *names):
@@ -249,9 +249,9 @@ def test_a_commit_whose_record_was_lost_is_no_conflict(world, life, error):
     """Another client has applied a part of it, which a second attempt would apply again."""
 
     def losing(ask):
-        answer = world.perform(ask)
+        reply = world.perform(ask)
         if ask.method.__name__ != "commit_transaction":
-            return answer
+            return reply
         assert read(connect(world), "a") == [2]
         machine.restore(backup)
         machine.restored(0)

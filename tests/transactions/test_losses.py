@@ -65,8 +65,8 @@ class Task(Client):
         self._program = program
         super().__init__(world, keeping())
 
-    def go_on(self, answers):
-        super().go_on(answers)
+    def go_on(self, replies):
+        super().go_on(replies)
         self._sent_in = dict(self._program.known)
 
     def step(self):

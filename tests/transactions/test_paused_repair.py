@@ -52,9 +52,9 @@ def test_repair_reports_the_reverted_range_whenever_its_session_expires():
 
 def test_a_transaction_that_its_client_finishes_between_two_freezes_is_not_counted_as_given_up():
     groups = Groups()
-    writing, answers = groups.writing(a=2, t=2, u=2), None  # the third group decides
-    while (step := writing.send(answers))[0].method.__name__ != "finish_transaction":
-        answers = [groups.perform(ask) for ask in step]
+    writing, replies = groups.writing(a=2, t=2, u=2), None  # the third group decides
+    while (step := writing.send(replies))[0].method.__name__ != "finish_transaction":
+        replies = [groups.perform(ask) for ask in step]
     results = []
 
     def repair():
@@ -63,6 +63,6 @@ def test_a_transaction_that_its_client_finishes_between_two_freezes_is_not_count
     repairer = Client(groups, repair())
     run_until(repairer, "freeze_items")
     repairer.act()
-    groups.take(writing, answers=[groups.perform(ask) for ask in step])
+    groups.take(writing, replies=[groups.perform(ask) for ask in step])
     groups.finish(repairer)
     assert (results[0].given_up, groups.read("a", "t")) == (0, [2, 2])

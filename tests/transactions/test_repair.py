@@ -43,18 +43,18 @@ class Groups(World):
         if backup is not None:
             machine.restored(0)
 
-    def take(self, steps, most=10_000, answers=None):
+    def take(self, steps, most=10_000, replies=None):
         """What the steps return; None if the client dies after `most` of them."""
         for _ in range(most):
             try:
-                step = steps.send(answers)
+                step = steps.send(replies)
             except StopIteration as end:
                 return end.value
-            answers = None
+            replies = None
             if isinstance(step, Later):
                 self.take(step.steps)
             elif not isinstance(step, Pause):
-                answers = [self.perform(ask) for ask in step]
+                replies = [self.perform(ask) for ask in step]
         assert most < 10_000, "the steps do not end"
         return None
 
@@ -198,17 +198,17 @@ def test_a_map_that_went_back_unnoticed_moves_nothing(groups):
 
 def test_a_transaction_that_was_decided_is_finished_and_another_is_given_up(groups):
     decided = groups.writing(m=2, n=2, t=2)  # the second group decides
-    answers = None
-    while (step := decided.send(answers))[0].method.__name__ != "finish_transaction":
-        answers = [groups.perform(ask) for ask in step]
+    replies = None
+    while (step := decided.send(replies))[0].method.__name__ != "finish_transaction":
+        replies = [groups.perform(ask) for ask in step]
     paused = groups.writing(o=3, p=3, u=3)
-    answers = None
-    while (step := paused.send(answers))[0].method.__name__ != "commit_transaction":
-        answers = [groups.perform(ask) for ask in step]
+    replies = None
+    while (step := paused.send(replies))[0].method.__name__ != "commit_transaction":
+        replies = [groups.perform(ask) for ask in step]
     groups.lose("first", groups.backup("first"))
     assert groups.repair().given_up == 1
     with pytest.raises(Conflict):
-        groups.take(paused, answers=[groups.perform(ask) for ask in step])
+        groups.take(paused, replies=[groups.perform(ask) for ask in step])
     assert groups.read("m", "t", "o", "u") == [2, 2, None, None]
 
 
@@ -230,13 +230,13 @@ def test_an_earlier_client_that_repairs_is_fenced_off(groups):
     backup = groups.backup("first")
     groups.shift("b", "second")
     groups.lose("first", backup)
-    slow, answers = groups.client().repair(lost=True), None
-    while (step := slow.send(answers))[0].method.__name__ != "drop_range":
-        answers = [groups.perform(ask) for ask in step]
+    slow, replies = groups.client().repair(lost=True), None
+    while (step := slow.send(replies))[0].method.__name__ != "drop_range":
+        replies = [groups.perform(ask) for ask in step]
     groups.repair()
     groups.shift("b", "first")
     with pytest.raises(GroupReset, match="ended halfway: another client has begun to mend"):
-        groups.take(slow, answers=[groups.perform(ask) for ask in step])
+        groups.take(slow, replies=[groups.perform(ask) for ask in step])
     assert groups.read("b") == [1]
 
 
@@ -541,12 +541,12 @@ def test_a_chunk_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
 
 
 def test_a_group_that_began_empty_during_a_move_gives_away_nothing_that_it_lost(groups):
-    def until_given(steps, answers=None):
+    def until_given(steps, replies=None):
         while True:
-            step = steps.send(answers)
+            step = steps.send(replies)
             if step[0].method.__name__ == "take_range":
                 return
-            answers = [groups.perform(ask) for ask in step]
+            replies = [groups.perform(ask) for ask in step]
 
     backup = groups.backup("second")
     until_given(groups.client().move("b", "m", "second"))
@@ -586,11 +586,11 @@ def test_last_remaining_group_does_not_redistribute_its_keys(groups):
 
 @pytest.mark.parametrize("moving_steps", range(1, 8))
 def test_a_move_during_a_repair_does_not_say_that_the_map_is_lost(groups, moving_steps):
-    moving, answers = groups.client().move("b", "c", "second"), None
+    moving, replies = groups.client().move("b", "c", "second"), None
     for _ in range(moving_steps):
-        answers = [groups.perform(ask) for ask in moving.send(answers)]
+        replies = [groups.perform(ask) for ask in moving.send(replies)]
     repairer, told = groups.client().repair(), None
     while (step := repairer.send(told))[0].method.__name__ != "open_places":
         told = [groups.perform(ask) for ask in step]
     with pytest.raises(GroupReset, match="the store is being mended"):
-        groups.take(moving, answers=answers)
+        groups.take(moving, replies=replies)

@@ -208,15 +208,15 @@ def block(generator: Callable[P, Iterator[T]]) -> Callable[P, Block[T]]:
 
 async def unless_cancelled(asking: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[Any]]) -> T:
     """Await a call and return its result. If the caller is cancelled first, `give_back` gets the result when it arrives."""
-    answer = asyncio.ensure_future(asking)
+    reply = asyncio.ensure_future(asking)
     try:
-        return await asyncio.shield(answer)
+        return await asyncio.shield(reply)
     except asyncio.CancelledError:
-        _returning.add(task := asyncio.ensure_future(_return(answer, give_back)))
+        _returning.add(task := asyncio.ensure_future(_return(reply, give_back)))
         task.add_done_callback(_returning.discard)
         raise
 
 
-async def _return(answer: asyncio.Future[T], give_back: Callable[[T], Awaitable[Any]]) -> None:
+async def _return(reply: asyncio.Future[T], give_back: Callable[[T], Awaitable[Any]]) -> None:
     with suppress(StrettoError):  # then its lease ends by itself
-        await give_back(await answer)
+        await give_back(await reply)

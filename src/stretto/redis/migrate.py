@@ -62,9 +62,9 @@ class Connection:
     async def ask(self, commands: Sequence[Command]) -> list[Any]:
         """Do what `attempt` does. Raises ConfigurationError if a reply is an error."""
         found = await self.attempt(commands)
-        for command, answer in zip(commands, found, strict=True):
-            if isinstance(answer, ReplyError):
-                raise ConfigurationError(f"{self.name} refuses {command[0]}: {answer}")
+        for command, reply in zip(commands, found, strict=True):
+            if isinstance(reply, ReplyError):
+                raise ConfigurationError(f"{self.name} refuses {command[0]}: {reply}")
         return found
 
     async def attempt(self, commands: Sequence[Command]) -> list[Any]:
@@ -133,9 +133,9 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
     try:
         if parts.username or parts.password is not None:
             user = [unquote(parts.username)] if parts.username else []
-            [answer] = await connection.attempt([("AUTH", *user, unquote(parts.password or ""))])
-            if isinstance(answer, ReplyError):
-                raise ConfigurationError(f"{name} does not accept the password: {answer}")
+            [reply] = await connection.attempt([("AUTH", *user, unquote(parts.password or ""))])
+            if isinstance(reply, ReplyError):
+                raise ConfigurationError(f"{name} does not accept the password: {reply}")
         [facts] = await connection.attempt([("INFO", "server")])
         if isinstance(facts, ReplyError):
             hint = "; give the password as redis://:PASSWORD@HOST:PORT" if str(facts).startswith("NOAUTH") else ""
@@ -169,9 +169,9 @@ class Copying:
     async def select(self, database: int) -> None:
         """Select a database at both ends. Raises ConfigurationError if one has none of this number."""
         for end in (self._source, self._target):
-            [answer] = await end.attempt([("SELECT", database)])
-            if isinstance(answer, ReplyError):
-                raise ConfigurationError(f"{end.name} has no database {database}: {answer}")
+            [reply] = await end.attempt([("SELECT", database)])
+            if isinstance(reply, ReplyError):
+                raise ConfigurationError(f"{end.name} has no database {database}: {reply}")
 
     async def copy(self, database: int) -> None:
         """Copy a database to that with the same number. Raises as `select` does, and OSError if a connection ends."""
@@ -207,10 +207,10 @@ class Copying:
             return
         known = [dict(zip(facts[::2], facts[1::2], strict=True)) for facts in libraries]
         options = ("REPLACE",) if self._replaces else ()
-        answers = await self._target.attempt([("FUNCTION", "LOAD", *options, facts[b"library_code"]) for facts in known])
-        for facts, answer in zip(known, answers, strict=True):
-            if isinstance(answer, ReplyError):
-                self._leave_out(f"functions refused: {answer}", facts[b"library_name"])
+        replies = await self._target.attempt([("FUNCTION", "LOAD", *options, facts[b"library_code"]) for facts in known])
+        for facts, reply in zip(known, replies, strict=True):
+            if isinstance(reply, ReplyError):
+                self._leave_out(f"functions refused: {reply}", facts[b"library_name"])
 
     async def _leftovers(self) -> dict[bytes, list[bytes]]:
         """The drafts that the target shows, by their keys. Their copies were interrupted, or will name the keys whose drafts they lose."""
@@ -257,25 +257,25 @@ class Copying:
             for key in kinds
             if key not in failed
         }
-        answers = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], self._draft(key)), end)])
+        replies = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], self._draft(key)), end)])
         written = []
         evicted = f"evicted or removed by {self._target.name} during the copy"
-        for key, size, is_there in zip(ending, answers[::2], answers[1::2], strict=True):
+        for key, size, is_there in zip(ending, replies[::2], replies[1::2], strict=True):
             if size == sizes[key] and (is_there or not size):
                 written.append(key)
             else:
                 self._leave_out(evicted, key)
         renaming = "RENAME" if self._replaces else "RENAMENX"
-        answers = await self._target.attempt([(renaming, self._draft(key), key) for key in written])
+        replies = await self._target.attempt([(renaming, self._draft(key), key) for key in written])
         await self._target.ask([("DEL", self._draft(key)) for key in kinds])  # what could not be renamed
         passed_ms = round((monotonic() - asked_s) * 1_000)
-        for key, answer in zip(written, answers, strict=True):
-            if answer == 0:
+        for key, reply in zip(written, replies, strict=True):
+            if reply == 0:
                 self._leave_out("already there, and only replaced with --replace", key)
-            elif not isinstance(answer, ReplyError):
+            elif not isinstance(reply, ReplyError):
                 self.copied += 1
-            elif not str(answer).startswith("ERR no such key"):
-                self._leave_out(f"refused: {answer}", key)
+            elif not str(reply).startswith("ERR no such key"):
+                self._leave_out(f"refused: {reply}", key)
             elif (sizes[key] or kinds[key] == b"stream") and not 0 <= ttls[key] <= passed_ms + 1:  # else it has gone or expired meanwhile
                 self._leave_out(evicted, key)
 
@@ -300,8 +300,8 @@ class Copying:
             consumers = await self._about_stream("XINFO", "CONSUMERS", stream, name)
             names = [dict(zip(facts[::2], facts[1::2], strict=True))[b"name"] for facts in consumers]
             # An older Redis refuses this, and makes a consumer when it gets something.
-            answers = await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
-            if any(isinstance(answer, ReplyError) for answer in answers):
+            replies = await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
+            if any(isinstance(reply, ReplyError) for reply in replies):
                 self._leave_out("copied, but without the consumers that have nothing pending", stream)
 
     async def _copy_counters(self, stream: bytes) -> None:
@@ -319,18 +319,18 @@ class Copying:
 
     async def _about_stream(self, *command: Any) -> list[Any]:
         """The source's reply; nothing if the stream or group has gone meanwhile. Raises ReplyError if it refuses."""
-        answer: list[Any] | ReplyError
-        [answer] = await self._source.attempt([command])
-        if not isinstance(answer, ReplyError):
-            return answer
-        if str(answer).startswith(("ERR no such key", "NOGROUP")):
+        reply: list[Any] | ReplyError
+        [reply] = await self._source.attempt([command])
+        if not isinstance(reply, ReplyError):
+            return reply
+        if str(reply).startswith(("ERR no such key", "NOGROUP")):
             return []
-        raise answer
+        raise reply
 
     async def _attempt_first(self, stream: bytes, command: Command, otherwise: Command) -> None:
         """Let the target execute a command, or one without the counts of entries if it is too old for those."""
-        [answer] = await self._target.attempt([command])
-        if isinstance(answer, ReplyError):
+        [reply] = await self._target.attempt([command])
+        if isinstance(reply, ReplyError):
             await self._target.ask([otherwise])
             self._leave_out("copied, but without the counts from which the lag of groups is computed", stream)
 
@@ -373,12 +373,12 @@ class Copying:
                 commands += [*writing, ("PEXPIRE", self._draft(key), _DRAFT_MS)]
                 if next_cursor is not None:
                     following[key] = next_cursor
-            for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
+            for command, reply in zip(commands, await self._target.attempt(commands), strict=True):
                 key = _key_of(command[2 if command[0] == "XGROUP" else 1])
-                if isinstance(answer, ReplyError):
-                    failed[key] = f"refused: {answer}"
+                if isinstance(reply, ReplyError):
+                    failed[key] = f"refused: {reply}"
                 else:
-                    sizes[key] += _added(command, answer)
+                    sizes[key] += _added(command, reply)
             cursors = {key: cursor for key, cursor in following.items() if key not in failed}
         changed = [key for key, length in (await self._lengths(long)).items() if not lengths[key] == length == sizes[key]]
         for key in long:  # a pop and a push keep the length of a list, but move its elements from page to page
@@ -457,10 +457,10 @@ def _writing(kind: bytes, key: bytes, cursor: Any, count: int, page: Any) -> tup
     return list(_filling(_SCANS[kind][1], key, items, 1 if kind == b"set" else 2)), None if following == b"0" else following
 
 
-def _added(command: Command, answer: Any) -> int:
+def _added(command: Command, reply: Any) -> int:
     """How many elements a command has added to a draft."""
     if command[0] in ("HSET", "SADD", "ZADD"):  # a scan may give an element twice
-        return int(answer)
+        return int(reply)
     return len(command) - 2 if command[0] == "RPUSH" else int(command[0] in ("SET", "XADD"))
 
 

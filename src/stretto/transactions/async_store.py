@@ -118,21 +118,21 @@ class AsyncStore:
 
     async def _run(self, steps: Steps[T]) -> T:
         """Run steps to their end, and return their result."""
-        answers: list[Any] | None = None
+        replies: list[Any] | None = None
         while True:
             try:
-                step = steps.send(answers)
+                step = steps.send(replies)
             except StopIteration as end:
                 result: T = end.value
                 return result
-            answers = None
+            replies = None
             if isinstance(step, Pause):
                 await asyncio.sleep(step.seconds)
             elif isinstance(step, Later):
                 self._background.add(task := asyncio.create_task(self._run(step.steps)))
                 task.add_done_callback(self._background.discard)
             else:
-                answers = list(await asyncio.gather(*map(self._outcome, step)))
+                replies = list(await asyncio.gather(*map(self._outcome, step)))
 
     async def _outcome(self, ask: Ask) -> Any:
         try:

@@ -111,13 +111,13 @@ class Coordinator:
         while missing:
             parts, cluster_tags = yield from self._by_group(missing)
             at_once = len(parts) == 1 and len(missing) == len(wanted)
-            answers = yield [Ask(group, Participant.read_items, (list(part),), cluster_tags[group]) for group, part in parts.items()]
+            replies = yield [Ask(group, Participant.read_items, (list(part),), cluster_tags[group]) for group, part in parts.items()]
             obstacle = None
-            for (group, part), answer in zip(parts.items(), answers, strict=True):
-                if isinstance(answer, list):
-                    seen |= zip(part.values(), answer, strict=True)
+            for (group, part), reply in zip(parts.items(), replies, strict=True):
+                if isinstance(reply, list):
+                    seen |= zip(part.values(), reply, strict=True)
                 else:
-                    obstacle = obstacle or (group, answer)
+                    obstacle = obstacle or (group, reply)
             missing = {key: None for key in missing if key not in seen}
             if obstacle is not None:
                 yield from self._overcome(*obstacle, waiting)
@@ -360,20 +360,20 @@ class Coordinator:
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
         cluster_tags = {group: before[group] or self._cluster_tag(group) for group in others}
         arguments = transaction, until_ns, list(others), *parts[decides]
-        [answer] = yield [Ask(decides, Participant.commit_transaction, arguments, before[decides])]
+        [reply] = yield [Ask(decides, Participant.commit_transaction, arguments, before[decides])]
         cluster_tag = before[decides] or self._cluster_tag(decides)
-        if isinstance(answer, OutcomeUnknown) and others:
+        if isinstance(reply, OutcomeUnknown) and others:
             [happened] = yield [Ask(decides, Participant.settle_transaction, (transaction, until_ns, True))]
-            may_have_lost_record = isinstance(answer, ClusterReset) or cluster_tag not in (0, self._cluster_tag(decides))
+            may_have_lost_record = isinstance(reply, ClusterReset) or cluster_tag not in (0, self._cluster_tag(decides))
             if happened is False and not may_have_lost_record:
                 return decides, Conflict("the transaction was given up, since the group that decides did not answer")
-            answer = (None, None) if happened is True else answer
-        if isinstance(answer, OutcomeUnknown):
+            reply = (None, None) if happened is True else reply
+        if isinstance(reply, OutcomeUnknown):
             yield from self._refresh_map(decides)
-            raise answer
-        if isinstance(answer, StrettoError):
-            return decides, answer
-        holder, unfinished = answer
+            raise reply
+        if isinstance(reply, StrettoError):
+            return decides, reply
+        holder, unfinished = reply
         if holder is not None:
             return decides, holder
         if unfinished is not None:
@@ -394,16 +394,16 @@ class Coordinator:
 
         The caller's reply waits for this: a backup that has the writes only as prepared loses them once the record has ended.
         """
-        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in cluster_tags]
-        for (group, cluster_tag), error in zip(cluster_tags.items(), answers, strict=True):
+        replies = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in cluster_tags]
+        for (group, cluster_tag), error in zip(cluster_tags.items(), replies, strict=True):
             if error is not None or self._cluster_tag(group) != cluster_tag:
                 reason = error or "it has begun again"
                 raise OutcomeUnknown(f"the transaction is committed, but the group {group!r} has not confirmed its part: {reason}")
 
     def _finish(self, transaction: str, groups: Iterable[str], decides: str) -> Steps[None]:
         """Send the commit decision to the remaining groups, and delete its record."""
-        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in groups]
-        if not any(isinstance(answer, StrettoError) for answer in answers):
+        replies = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in groups]
+        if not any(isinstance(reply, StrettoError) for reply in replies):
             yield [Ask(decides, Participant.forget_transaction, (transaction,))]
 
     def _finish_old(self, decision: Decision, decides: str) -> Steps[None]:

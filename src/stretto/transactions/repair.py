@@ -303,7 +303,7 @@ def _owner(places: Places, key: str) -> str:
     return places.ranges[after - 1][1] if after else ""
 
 
-def _is_by_hash(places: Places, holdings: Mapping[str, Holdings], told: bool | None, has_splits: bool) -> bool:
+def _is_by_hash(places: Places, holdings: Mapping[str, Holdings], requested: bool | None, has_splits: bool) -> bool:
     """Whether keys stand in the order of their hashes, as the map and the keys show. Raises ConfigurationError if that is not certain.
 
     A guess would not do: clients that run go on placing keys as before.
@@ -312,8 +312,8 @@ def _is_by_hash(places: Places, holdings: Mapping[str, Holdings], told: bool | N
     shown["the map"] = places.by_hash if places.ranges else None
     for_hash = [witness for witness, by_hash in shown.items() if by_hash is True]
     for_range = [witness for witness, by_hash in shown.items() if by_hash is False]
-    if for_hash and told is not None and shown["the map"] in (None, told):  # a program may begin its keys with their hash
-        return told
+    if for_hash and requested is not None and shown["the map"] in (None, requested):  # a program may begin its keys with their hash
+        return requested
     if for_hash and for_range:
         raise ConfigurationError(
             f"nothing was changed: the store is spread by hash according to {for_hash[-1]}, but not according to {for_range[-1]}."
@@ -321,8 +321,8 @@ def _is_by_hash(places: Places, holdings: Mapping[str, Holdings], told: bool | N
         )
     if for_hash or for_range:
         return bool(for_hash)
-    if told is not None:
-        return told
+    if requested is not None:
+        return requested
     if has_splits:
         return False
     raise ConfigurationError(

@@ -61,12 +61,12 @@ Steps: TypeAlias = Generator[list[Ask] | Pause | Later, Any, T]
 
 def call(group: str, method: Callable[..., Any], *arguments: Any, cluster_tag: int = 0) -> Steps[Any]:
     """One call. Raises the error with which it ended."""
-    [answer] = yield [Ask(group, method, arguments, cluster_tag)]
-    if isinstance(answer, OutcomeUnknown):
-        raise unavailable(group, answer) from answer
-    if isinstance(answer, StrettoError):
-        raise answer
-    return answer
+    [reply] = yield [Ask(group, method, arguments, cluster_tag)]
+    if isinstance(reply, OutcomeUnknown):
+        raise unavailable(group, reply) from reply
+    if isinstance(reply, StrettoError):
+        raise reply
+    return reply
 
 
 def with_cluster_tags(cluster_tags: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
@@ -74,14 +74,14 @@ def with_cluster_tags(cluster_tags: Mapping[str, int], steps: Steps[T]) -> Steps
 
     Another user of a connection may switch it to a re-created group at any time.
     """
-    answers = None
+    replies = None
     while True:
         try:
-            step = steps.send(answers)
+            step = steps.send(replies)
         except StopIteration as end:
             result: T = end.value
             return result
-        answers = (
+        replies = (
             yield [ask._replace(cluster_tag=cluster_tags.get(ask.group, ask.cluster_tag)) for ask in step]
             if isinstance(step, list)
             else step

@@ -164,20 +164,20 @@ class Store:
 
     def _run(self, steps: Steps[T]) -> T:
         """Run steps to their end, and return their result."""
-        answers: list[Any] | None = None
+        replies: list[Any] | None = None
         while True:
             try:
-                step = steps.send(answers)
+                step = steps.send(replies)
             except StopIteration as end:
                 result: T = end.value
                 return result
-            answers = None
+            replies = None
             if isinstance(step, Pause):
                 sleep(step.seconds)
             elif isinstance(step, Later):
                 self._background.add(partial(self._run, step.steps))
             else:
-                answers = [_outcome(call) for call in [self._start(ask) for ask in step]]
+                replies = [_outcome(call) for call in [self._start(ask) for ask in step]]
 
     def _start(self, ask: Ask) -> Future[Any]:
         """Begin a call. If it cannot be sent, the steps get that error too: only they know whether the transaction has happened."""

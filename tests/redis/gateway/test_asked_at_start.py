@@ -16,7 +16,7 @@ XADD st * a b|SETEX q 100 v|LPUSH l 1|LMOVE l m LEFT RIGHT|GETDEL x|SETRANGE y 1
 ZUNIONSTORE zu 1 zz|PFADD pf a|SETBIT bb 1 1|GETEX y EX 50|GETEX y PERSIST|MOVE y 1|HINCRBY h2 f 1|LSET m 0 v|LTRIM m 1 0
 SORT zz BY nosort STORE so|XGROUP CREATE st g $|SET px v PX 50
 """
-QUESTIONS = """
+REQUESTS = """
 CLIENT TRACKING ON|CLIENT TRACKINGINFO|CLIENT TRACKING OFF|CLIENT GETREDIR|CLIENT CACHING YES|CLIENT PAUSE 1
 CLIENT UNPAUSE|CLIENT PAUSE x|CLIENT PAUSE 1 X|CLIENT TRACKING ON PREFIX a|CLIENT TRACKING ON OPTIN OPTOUT|CLIENT NOSUCH
 CLIENT KILL USER nobody|CLIENT KILL LADDR 1.1.1.1:1|CLIENT KILL ID 0|ACL WHOAMI|ACL USERS|ACL DRYRUN default get a
@@ -45,13 +45,13 @@ def asked(port):
     assert client.call([b"GET", b"px"]) == ("$", None)
     client.call([b"PUBLISH", b"__key__:end", b"end"])
     while found[-1][1][-1] != ("$", b"end"):
-        found.append(listener.answer())
+        found.append(listener.reply())
     found.append(shards.call([b"SSUBSCRIBE", b"c"]))
     found.append(client.call([b"SPUBLISH", b"c", b"text"]))
-    found.append(shards.answer())
+    found.append(shards.reply())
     found.append(client.call([b"PUBSUB", b"SHARDNUMSUB", b"c"]))
     found.append(shards.call([b"SUNSUBSCRIBE"]))
-    found += [(command, client.call(command)) for command in words_of(QUESTIONS)]
+    found += [(command, client.call(command)) for command in words_of(REQUESTS)]
     for connection in (client, listener, shards):
         connection.close()
     return found
@@ -88,8 +88,8 @@ def test_caching_client_gets_invalidations(server):
     client.call([b"HELLO", b"3"])
     assert client.call([b"CLIENT", b"TRACKING", b"ON"]) == ("+", b"OK")
     client.send([b"MGET", b"a", b"b"])
-    assert client.answer() == ("*", [("$", b"1"), ("$", b"2")])
-    assert client.answer() == (">", [("$", b"invalidate"), ("*", [("$", b"a"), ("$", b"b")])])
+    assert client.reply() == ("*", [("$", b"1"), ("$", b"2")])
+    assert client.reply() == (">", [("$", b"invalidate"), ("*", [("$", b"a"), ("$", b"b")])])
     client.close()
 
 
@@ -101,7 +101,7 @@ def test_monitor_shows_commands_and_no_passwords(server):
     client.echo("end")
     seen = []
     while not seen or not seen[-1].endswith(b'"ECHO" "end"'):
-        seen.append(monitor.answer()[1])
+        seen.append(monitor.reply()[1])
     assert any(line.endswith(b'] "SET" "a" "x\\"\\n\\xff"') for line in seen)
     assert not any(b"secret" in line for line in seen)
     monitor.close()
@@ -114,6 +114,6 @@ def test_a_pause_holds_writes_and_lets_reads_pass(server):
     other.send([b"SET", b"a", b"2"])
     assert client.get("a") == b"1"
     client.client_unpause()
-    assert other.answer() == ("+", b"OK")
+    assert other.reply() == ("+", b"OK")
     assert client.get("a") == b"2"
     other.close()

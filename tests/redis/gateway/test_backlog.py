@@ -108,7 +108,7 @@ def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(
         first.eof_received()
         second.eof_received()
         now_s += 2
-        first.note_answered()
+        first.note_replied()
         await asyncio.sleep(0)
         assert b"second" in sent[-1]
 

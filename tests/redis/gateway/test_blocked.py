@@ -14,7 +14,7 @@ from stretto.redis.gateway.blocked import Waiter, Waiting
 from stretto.redis.gateway.event_feed import Events
 from stretto.redis.gateway.liveness import Liveness
 from stretto.redis.gateway.pause import Pause
-from stretto.redis.gateway.write_fence import Unanswered
+from stretto.redis.gateway.write_fence import WriteFence
 from stretto.redis.store import Answer, News
 
 
@@ -30,7 +30,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.waiting = Waiting(self)
-        self.unanswered = Unanswered()
+        self.write_fence = WriteFence()
         self.liveness = Liveness(lambda size: complete(self.liveness, size), 1_000, 4)
         self.pause = Pause(lambda: None)
         self.events = Events(self.call, lambda news: self.waiting.wake(news.places), lambda: self.waiting.count > 0, lambda *_: NoFeed())  # type: ignore[arg-type]
@@ -68,7 +68,7 @@ def news(event: int) -> News:
 def blocked(cluster: Cluster, timeout: bytes = b"0") -> Any:
     client = SimpleNamespace(database=0, protocol=2, has_gone=False, answers=[])
     client.unblock = client.answers.append
-    client.note_sent = client.note_answered = client.read_on = lambda: None
+    client.note_sent = client.note_replied = client.read_on = lambda: None
     client.waiter = Waiter(cluster, cluster.waiting, client, [b"BLPOP", b"q", timeout])  # type: ignore[arg-type]
     client.waiter.try_now()
     return client

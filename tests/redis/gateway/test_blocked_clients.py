@@ -64,7 +64,7 @@ def test_pop_sent_and_abandoned_in_an_outage_takes_nothing(server, client, conne
         worker.close()
         wait_until(lambda: not clients_in(client, "blmpop"))
         looking = connect("LLEN q")
-    assert looking.answer() == (":", b"2")
+    assert looking.reply() == (":", b"2")
     assert client.lrange("q", 0, -1) == [b"a", b"b"]
     assert client.ttl("q") > 0
 
@@ -77,7 +77,7 @@ def test_pop_abandoned_in_an_outage_takes_no_element_pushed_in_it(server, client
         worker.close()
         wait_until(lambda: not clients_in(client, "blpop"))
         producer.send([b"DEL", b"q"])
-    assert [producer.answer() for _ in range(2)] == [(":", b"1"), (":", b"1")]
+    assert [producer.reply() for _ in range(2)] == [(":", b"1"), (":", b"1")]
     assert not client.exists("q")
 
 
@@ -85,9 +85,9 @@ def test_pop_abandoned_in_an_outage_takes_no_element_pushed_in_it(server, client
 @pytest.mark.parametrize("nothing", ["DEL q", "LTRIM q 0 1", "LMOVE q other LEFT LEFT", "EVAL return 1 q"])
 def test_a_command_that_brings_nothing_ends_no_wait(client, connect, command, nothing):
     worker = block(client, connect, command)
-    connect(nothing).answer()
+    connect(nothing).reply()
     client.rpush("q", "element")
-    assert "element" in str(worker.answer())
+    assert "element" in str(worker.reply())
 
 
 def test_a_key_of_another_type_hides_no_element_of_the_next_key(client, connect):
@@ -95,12 +95,12 @@ def test_a_key_of_another_type_hides_no_element_of_the_next_key(client, connect)
     worker = block(client, connect, "BLPOP first second 0")
     client.set("first", "text")
     client.rpush("second", "a")
-    assert worker.answer()[1].startswith(b"WRONGTYPE")
+    assert worker.reply()[1].startswith(b"WRONGTYPE")
     assert client.llen("second") == 1
 
 
-@pytest.mark.parametrize(("elements", "unblocked", "answer"), [([], b"1", None), (["a"], b"0", [("$", b"q"), ("$", b"a")])])
-def test_unblock_says_whether_the_client_got_nothing(server, client, connect, elements, unblocked, answer):
+@pytest.mark.parametrize(("elements", "unblocked", "reply"), [([], b"1", None), (["a"], b"0", [("$", b"q"), ("$", b"a")])])
+def test_unblock_says_whether_the_client_got_nothing(server, client, connect, elements, unblocked, reply):
     for element in elements:
         client.rpush("q", element)
     with outage(server, client):
@@ -108,7 +108,7 @@ def test_unblock_says_whether_the_client_got_nothing(server, client, connect, el
         wait_until(lambda: clients_in(client, "blpop"))
         operator = connect(f"CLIENT UNBLOCK {clients_in(client, 'blpop')[0]}")
         wait_until(lambda: len(clients_in(client, "client")) == 2)
-    assert (operator.answer(), worker.answer()) == ((":", unblocked), ("*", answer))
+    assert (operator.reply(), worker.reply()) == ((":", unblocked), ("*", reply))
 
 
 @pytest.mark.parametrize("first", ["BLPOP urgent q 0", "BLMOVE q text LEFT LEFT 0"])
@@ -118,8 +118,8 @@ def test_woken_client_that_leaves_the_element_wakes_the_next(client, connect, fi
     second = connect(f"BLPOP q {RETRY_SECONDS * 0.9}")
     wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
     client.pipeline().rpush("q", "a").rpush("urgent", "b").execute()
-    woken.answer()
-    assert second.answer() == ("*", [("$", b"q"), ("$", b"a")])
+    woken.reply()
+    assert second.reply() == ("*", [("$", b"q"), ("$", b"a")])
 
 
 @pytest.mark.parametrize(("commands", "gives_up_last"), [(b"INCR count\r\nPUBLISH counts changed\r\n", False), (b"INCR count\r\n", True)])
@@ -147,7 +147,7 @@ def test_a_command_that_brings_nothing_lets_nobody_overtake(client, connect):
     second = connect("BLPOP q 0")
     wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
     client.pipeline(transaction=False).delete("q").rpush("q", "a").rpush("q", "b").execute()
-    assert [each.answer()[1][1] for each in (first, second)] == [("$", b"a"), ("$", b"b")]
+    assert [each.reply()[1][1] for each in (first, second)] == [("$", b"a"), ("$", b"b")]
 
 
 def test_blocked_client_is_served_first_also_after_select(server, client, connect):
@@ -160,7 +160,7 @@ def test_blocked_client_is_served_first_also_after_select(server, client, connec
 def test_a_number_of_keys_with_thousands_of_digits_is_an_error(client, connect, command):
     block(client, connect, "BLPOP q 0")
     other = connect("CLIENT TRACKING ON")
-    other.answer()
+    other.reply()
     assert other.call([*command.encode().split(), b"9" * 5_000, b"q"])[0] == "-"
     assert other.call([b"PING"]) == ("+", b"PONG")
 
@@ -180,13 +180,13 @@ def test_megabytes_behind_a_pop_are_executed_after_it(client, connect):
     for _ in range(12):
         worker.send([b"APPEND", b"large", b"x" * 300_000])
     client.rpush("q", "a")
-    assert [worker.answer() for _ in range(13)][1:] == [(":", b"%d" % (300_000 * count)) for count in range(1, 13)]
+    assert [worker.reply() for _ in range(13)][1:] == [(":", b"%d" % (300_000 * count)) for count in range(1, 13)]
 
 
 def test_a_reader_of_a_stream_gets_an_entry_before_a_later_command_removes_it(client, connect):
     reader = block(client, connect, "XREAD BLOCK 0 STREAMS s $")
     client.pipeline(transaction=False).xadd("s", {"f": "first"}).xadd("s", {"f": "second"}, maxlen=1, approximate=False).execute()
-    assert "first" in str(reader.answer())
+    assert "first" in str(reader.reply())
 
 
 @pytest.mark.parametrize("command", ["BLMOVE q text LEFT LEFT 0", "BRPOPLPUSH q text 0"])
@@ -194,20 +194,20 @@ def test_a_move_to_a_key_of_another_type_fails_when_an_element_comes(client, con
     client.set("text", "no list")
     worker = block(client, connect, command)
     assert client.pipeline(transaction=False).rpush("q", "a").lpop("q").execute()[-1] == b"a"
-    assert worker.answer()[1].startswith(b"WRONGTYPE")
+    assert worker.reply()[1].startswith(b"WRONGTYPE")
 
 
 def test_a_move_goes_on_waiting_while_its_source_has_another_type(client, connect):
     worker = block(client, connect, "BLMOVE q r LEFT LEFT 0")
     client.pipeline(transaction=False).set("q", "no list").delete("q").rpush("q", "a").execute()
-    assert worker.answer() == ("$", b"a")
+    assert worker.reply() == ("$", b"a")
 
 
 def test_clients_that_wait_for_two_types_at_one_key_are_served_before_later_commands(client, connect):
     of_list, of_set = block(client, connect, "BLPOP q 0"), connect("BZPOPMIN q 0")
     wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
     assert client.pipeline(transaction=False).zadd("q", {"a": 1}).rpush("q", "b").exists("q").execute() == [1, 1, 0]
-    assert (of_set.answer()[1][1], of_list.answer()[1][1]) == (("$", b"a"), ("$", b"b"))
+    assert (of_set.reply()[1][1], of_list.reply()[1][1]) == (("$", b"a"), ("$", b"b"))
 
 
 def test_large_elements_go_to_the_first_clients_before_later_commands(client, connect):
@@ -217,4 +217,4 @@ def test_large_elements_go_to_the_first_clients_before_later_commands(client, co
         wait_until(lambda: client.info("clients")["blocked_clients"] == len(workers))
     large = [letter * ENOUGH_REPLY_BYTES for letter in (b"a", b"b", b"c")]
     assert client.pipeline(transaction=False).rpush("q", *large).llen("q").rpush("q", "d", "d").execute() == [3, 0, 2]
-    assert b"".join(worker.answer()[1][1][1][:1] for worker in workers) == b"abcdd"
+    assert b"".join(worker.reply()[1][1][1][:1] for worker in workers) == b"abcdd"

@@ -18,7 +18,7 @@ def client(client):
     return client
 
 
-def behind_a_large_answer(server, client, command):
+def behind_a_large_reply(server, client, command):
     """The reply to a command that shares its request with one whose reply fills the size limit."""
     client.set("large", bytes(ENOUGH_REPLY_BYTES))
     with closing(Connection(server.port)) as first, closing(Connection(server.port)) as second:
@@ -29,21 +29,21 @@ def behind_a_large_answer(server, client, command):
         second.send(command.split())
         client.client_id()
         client.client_unpause()
-        first.answer()
-        return second.answer()
+        first.reply()
+        return second.reply()
 
 
 @pytest.mark.parametrize("kind", [b"", b"S"])
 def test_a_message_behind_a_large_reply_is_published(server, client, kind):
     with closing(Connection(server.port)) as reader:
         reader.call([kind + b"SUBSCRIBE", b"news"])
-        answer = behind_a_large_answer(server, client, kind + b"PUBLISH news text")
+        reply = behind_a_large_reply(server, client, kind + b"PUBLISH news text")
         assert reader.call([b"PING"])[1][-1] == ("$", b"text")
-        assert answer == (":", b"1")
+        assert reply == (":", b"1")
 
 
 def test_a_setting_behind_a_large_reply_is_read(server, client):
-    assert behind_a_large_answer(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
+    assert behind_a_large_reply(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
 
 
 @pytest.mark.thorough

@@ -43,7 +43,7 @@ def test_a_write_under_way_does_not_take_effect_behind_a_fence(client, connect, 
     writer, admin = connect(), connect()
     command = fence.replace(b"writer", writer.call([b"CLIENT", b"ID"])[1]).split()
     at_once(client, (writer, [b"SET", b"key", LARGE]), (admin, [b"UNWATCH"], command, [b"EXISTS", b"key"]))
-    answers = [admin.answer() for _ in range(3)]
+    answers = [admin.reply() for _ in range(3)]
     client.client_unpause()
     assert answers[-1] == (":", b"1")
 
@@ -53,12 +53,12 @@ def test_a_write_that_waits_behind_one_fence_is_awaited_at_the_next():
         calls = []
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(reads))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
-        gateway.backend.unanswered.add()
+        gateway.backend.write_fence.add()
         for commands in (b"SET key 1\r\n", b"CLIENT PAUSE 60000 WRITE\r\nGET key\r\n"):
             client = gateway.new_client()
             client.connection_made(Transport())
             client.data_received(commands)
-        gateway.backend.unanswered.remove()
+        gateway.backend.write_fence.remove()
         await asyncio.sleep(0)
         return calls
 
@@ -86,7 +86,7 @@ def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, c
     at_once(client, (worker, b"BLPOP jobs 0".split()), (admin, [b"UNWATCH"], b"CLIENT PAUSE 60000 WRITE".split()))
     lengths = {client.llen("jobs") for _ in range(50)}
     client.client_unpause()
-    assert (lengths, worker.answer()[1][1]) == ({1}, ("$", b"job"))
+    assert (lengths, worker.reply()[1][1]) == ({1}, ("$", b"job"))
 
 
 @pytest.mark.parametrize("key", [b"jobs", b"other"])
@@ -98,7 +98,7 @@ def test_a_pop_whose_time_is_up_during_a_pause_is_tried_after_it(connect, key):
     for command in (b"MULTI", b"RPUSH %b job" % key, b"CLIENT PAUSE 1500 WRITE", b"EXEC"):
         admin.call(command.split())
     was_late = time.monotonic() > began + 1
-    assert (worker.answer()[1] is None) == (key == b"other") or was_late
+    assert (worker.reply()[1] is None) == (key == b"other") or was_late
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["reader first", "writer first"])
@@ -108,9 +108,9 @@ def test_publish_counts_the_messages_that_a_subscriber_gets_while_it_comes_or_go
         reader, writer = [connect(), connect()][::order]
         reader.call([b"SUBSCRIBE", b"news"])
         at_once(client, (reader, command.split()), (writer, [b"PUBLISH", b"news", b"text"]))
-        count, got = int(writer.answer()[1]), 0
+        count, got = int(writer.reply()[1]), 0
         reader.send([b"QUIT"])
-        while (answer := reader.answer())[0] == "*":
+        while (answer := reader.reply())[0] == "*":
             got += answer[1][0] in (("$", b"message"), ("$", b"pmessage"))
         assert (command != b"UNSUBSCRIBE news") <= count == got
 
@@ -126,5 +126,5 @@ def test_a_transaction_that_unsubscribes_follows_the_messages_before_it(client, 
 def test_a_client_is_not_listed_as_blocked_before_the_cluster_has_seen_its_command(client, connect):
     reader, admin = connect(), connect()
     at_once(client, (reader, b"XREAD BLOCK 0 STREAMS log $".split()), (admin, [b"UNWATCH"], [b"CLIENT", b"LIST"]))
-    admin.answer()
-    assert b"flags=b" not in admin.answer()[1]
+    admin.reply()
+    assert b"flags=b" not in admin.reply()[1]

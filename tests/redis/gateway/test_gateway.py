@@ -210,7 +210,7 @@ def test_a_client_that_waits_no_more_takes_nothing(server: Server, client: redis
     wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
     [blocked] = [each for each in client.client_list() if each["flags"] == "b"]
     assert client.client_unblock(int(blocked["id"]))
-    assert connection.answer() == ("*", None)
+    assert connection.reply() == ("*", None)
     client.rpush("q", "a")
     assert client.lrange("q", 0, -1) == [b"a"]
     connection.close()
@@ -242,7 +242,7 @@ def test_blocked_client_gets_an_element_before_any_later_command(server, client)
             else:
                 pipeline.eval(script.script, 1, "q", number)
             assert pipeline.llen("q").lpop("q").execute() == [1, 0, None]
-        assert waiting.answer() == ("*", [("$", b"q"), ("$", b"%d" % number)])
+        assert waiting.reply() == ("*", [("$", b"q"), ("$", b"%d" % number)])
     waiting.close()
 
 
@@ -371,9 +371,9 @@ def test_a_transaction_without_end_is_refused(server: Server, client: redis.Redi
     before = resident_bytes(server.process.pid)
     connection = Connection(server.port)
     connection.call([b"MULTI"])
-    answers = [connection.call([b"SET", b"a", b"x" * 5_000_000]) for _ in range(30)]
-    assert answers[:3] == [("+", b"QUEUED")] * 3
-    assert answers[-1][1].startswith(b"ERR the transaction is too large")
+    replies = [connection.call([b"SET", b"a", b"x" * 5_000_000]) for _ in range(30)]
+    assert replies[:3] == [("+", b"QUEUED")] * 3
+    assert replies[-1][1].startswith(b"ERR the transaction is too large")
     assert resident_bytes(server.process.pid) - before < 80_000_000
     assert connection.call([b"EXEC"])[1].startswith(b"EXECABORT")
     connection.close()
@@ -608,10 +608,10 @@ def test_only_the_command_that_the_cluster_refuses_fails(tmp_path):
         before, refused, after = client.pipeline(transaction=False).incr("n").lpop("l", 4).incr("n").execute(raise_on_error=False)
         assert (before, after, client.llen("l")) == (1, 2, 4)
         assert "max_result_bytes" in str(refused)
-        with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as answers:
+        with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as replies:
             large = wire(b"SET", b"a", b"x" * 19_000)
             raw.sendall(wire(b"PING") + large[:-10])
-            assert read_reply(answers) == ("+", b"PONG")
+            assert read_reply(replies) == ("+", b"PONG")
             raw.sendall(large[-10:] + wire(b"SET", b"b", b"x" * 5_000) + wire(b"STRLEN", b"b"))
-            assert read_reply(answers) == ("+", b"OK")
-            assert [read_reply(answers) for _ in range(2)] == [("+", b"OK"), (":", b"5000")]
+            assert read_reply(replies) == ("+", b"OK")
+            assert [read_reply(replies) for _ in range(2)] == [("+", b"OK"), (":", b"5000")]

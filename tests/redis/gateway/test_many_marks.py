@@ -52,8 +52,8 @@ def test_clients_are_woken_though_their_key_is_not_marked_any_more(server, other
         for command in bringing:
             client.execute_command(*command.split())
         wait_until(lambda: asking.info("clients")["blocked_clients"] == 0)
-        assert first.answer()[1]
-        assert second.answer()[1]
+        assert first.reply()[1]
+        assert second.reply()[1]
 
 
 @pytest.mark.parametrize("keys", [[*MANY, b"k"], [b"k", bytes(LARGEST_REQUEST_BYTES)]], ids=["many", "large"])
@@ -79,4 +79,4 @@ def test_subscribers_are_disconnected_when_the_events_are_too_large(server, clie
     with closing(Connection(server.port)) as subscriber:
         subscriber.call([b"SUBSCRIBE", b"news"])
         client.publish("news", "text")
-        assert subscriber.answer()[1][-1] == ("$", b"text")
+        assert subscriber.reply()[1][-1] == ("$", b"text")

@@ -38,7 +38,7 @@ def test_no_command_overtakes_a_message(gateways, protocol, kind, later):
             reader.call([kind + b"SUBSCRIBE", b"news"])
             writer.call([b"SPUBLISH" if kind == b"S" else b"PUBLISH", b"news", b"last words"])
             assert reader.call([later])[1][-1] == ("$", b"last words")
-            assert "last words" not in str(reader.answer())
+            assert "last words" not in str(reader.reply())
 
 
 def test_subscribers_are_killed_by_their_type_in_any_case(gateways):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from lupa import lua51
-from test_redis_versions import answer_of, answers_of
+from test_redis_versions import replies_of, reply_of
 
 from stretto.redis.lua import c_stack, runtime
 from stretto.redis.resp.replies import CommandError
@@ -42,11 +42,11 @@ CRASHING = {
 }
 REPLICA = """
 import resource, sys, threading
-from test_redis_versions import RedisStore, answer_of
+from test_redis_versions import RedisStore, reply_of
 
 def run():
     for script in sys.argv[2:]:
-        print(answer_of(RedisStore.version, script.encode()))
+        print(reply_of(RedisStore.version, script.encode()))
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 if size := int(sys.argv[1]):
@@ -91,7 +91,7 @@ def test_a_script_gets_an_error_on_any_stack(main_kb, thread_kb):
     ],
 )
 def test_an_ordinary_script_replies_as_without_guards(script):
-    assert answer_of(6, script) == answer_of(5, script)
+    assert reply_of(6, script) == reply_of(5, script)
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_an_ordinary_script_replies_as_without_guards(script):
 def test_no_hook_hides_that_a_script_takes_too_long(monkeypatch, script):
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000)
     monkeypatch.setattr(runtime, "_kept", [])
-    assert b"takes too long" in answer_of(RedisStore.version, script)
+    assert b"takes too long" in reply_of(RedisStore.version, script)
 
 
 def test_deep_json_fails_alike_on_any_stack():
@@ -116,21 +116,21 @@ def test_deep_json_fails_alike_on_any_stack():
 
 def test_a_request_takes_effect_once_on_a_small_stack(monkeypatch):
     batches = ["CONFIG SET notify-keyspace-events KA"], ["INCR n", "PUBLISH a b", "SELECT 1", "EVAL return(redis.call('INCR','n')) 0"]
-    expected = answers_of(RedisStore.version, *batches)
+    expected = replies_of(RedisStore.version, *batches)
     monkeypatch.setattr(c_stack, "MIN_BYTES", STACK_BYTES // 2)
-    assert answers_of(RedisStore.version, *batches) == expected
+    assert replies_of(RedisStore.version, *batches) == expected
 
 
 def test_a_library_that_keeps_a_pattern_function_is_guarded_in_every_call():
     library = b"#!lua name=l\nlocal find = ('').find redis.register_function('f', function() return find('a', ('a?'):rep(20000)) end)"
     load, call = [[b"FUNCTION", b"LOAD", library]], [[b"FCALL", b"f", b"0"]]
-    assert b"pattern too complex" in answers_of(RedisStore.version, load, call, call)[0]
+    assert b"pattern too complex" in replies_of(RedisStore.version, load, call, call)[0]
 
 
 def test_compiled_code_is_refused():
     compiled = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(loadstring('return 42'))")
     for command in ([b"EVAL", compiled, b"0"], [b"EVAL_RO", compiled, b"0"], [b"SCRIPT", b"LOAD", compiled]):
-        assert b"user_script:1: unexpected symbol near 'char(27)'" in answers_of(RedisStore.version, [command])[0]
+        assert b"user_script:1: unexpected symbol near 'char(27)'" in replies_of(RedisStore.version, [command])[0]
 
 
 @pytest.mark.parametrize("arguments", [b"1, 2, 3", b"1, 2, 3, 4, 5", b"1, 2, 3, 4, 5, 6, nil, 8"])
@@ -151,12 +151,12 @@ def test_compiled_code_is_refused():
 )
 def test_a_function_with_many_parameters_replies_as_if_it_were_not_rewritten(body, arguments):
     script = b"local t = {n = 9} function t:f(a, b, -- c, )\n c, d, e, ... --[[)]]) %b end return {t:f(%b), ...}" % (body, arguments)
-    assert b"compiling" not in answer_of(6, script)
-    assert answer_of(7, script) == answer_of(6, script)
+    assert b"compiling" not in reply_of(6, script)
+    assert reply_of(7, script) == reply_of(6, script)
 
 
 def test_no_reply_is_taken_for_a_lack_of_memory():
-    assert answer_of(RedisStore.version, b"return 'not enough memory'") == b"$17\r\nnot enough memory\r\n"
+    assert reply_of(RedisStore.version, b"return 'not enough memory'") == b"$17\r\nnot enough memory\r\n"
 
 
 @pytest.mark.parametrize("library", [b"cjson.encode", b"cmsgpack.pack", b"type"])
@@ -164,6 +164,6 @@ def test_no_reply_is_taken_for_a_lack_of_memory():
 def test_a_stack_overflow_leaves_later_scripts_no_deeper_stack(monkeypatch, library, depth):
     monkeypatch.setattr(runtime, "_kept", [])
     recursing = b"local function f(n) return n > 0 and 1 + f(n - 1) or 0 end return f(%d)"
-    assert answer_of(RedisStore.version, recursing % depth) == b":%d\r\n" % depth
-    answer_of(RedisStore.version, b"local t = {1} local function f() %b(t) f() end f()" % library)
-    assert b"stack overflow" in answer_of(RedisStore.version, recursing % 17_000)
+    assert reply_of(RedisStore.version, recursing % depth) == b":%d\r\n" % depth
+    reply_of(RedisStore.version, b"local t = {1} local function f() %b(t) f() end f()" % library)
+    assert b"stack overflow" in reply_of(RedisStore.version, recursing % 17_000)

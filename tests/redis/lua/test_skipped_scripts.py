@@ -31,7 +31,7 @@ def test_all_commands_of_a_skipped_call_fail(tmp_path):
                 assert time.monotonic() < deadline
                 time.sleep(0.1)
             assert skip._skip(config, *found[0], 60) is None
-            assert [b"skipped" in answer()[1] for answer in (first.answer, first.answer, second.answer)] == [True] * 3
+            assert [b"skipped" in reply()[1] for reply in (first.reply, first.reply, second.reply)] == [True] * 3
             assert first.call([b"MGET", b"precious", b"count"])[1][0] == ("$", b"1")
             assert client.get("count") is None
             assert len(client.client_list()) == 2  # `second` has not got its database

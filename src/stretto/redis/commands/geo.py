@@ -179,7 +179,7 @@ class _Search:
             return False
         return True
 
-    def answer(self, database: Database) -> Reply:
+    def reply(self, database: Database) -> Reply:
         """The members that were found, or how many were stored. Raises CommandError if the options do not fit each other."""
         if self._target is not None and self._additions:
             fail(f"ERR {self._name or 'STORE option in GEORADIUS'} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
@@ -194,7 +194,7 @@ class _Search:
             return store_scores(
                 database, self._target, {item.member: self._away(item) if self._stores_distances else item.score for item in found}
             )
-        return [self._told(item) for item in found]
+        return [self._describe(item) for item in found]
 
     def _away(self, item: _Found) -> float:
         """How far a member is from the centre, in the unit of the search."""
@@ -263,7 +263,7 @@ class _Search:
             if about is not None:
                 yield _Found(about, point, score, member)
 
-    def _told(self, item: _Found) -> Reply:
+    def _describe(self, item: _Found) -> Reply:
         if not self._additions:
             return item.member
         additions: dict[bytes, Callable[[], Reply]] = {
@@ -292,7 +292,7 @@ def geosearch(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns the members within a circle or a box."""
     search = _Search(database.read(key, SortedSet), "GEOSEARCH")
     search.read(options)
-    return search.answer(database)
+    return search.reply(database)
 
 
 @command(
@@ -307,7 +307,7 @@ def geosearchstore(database: Database, target: bytes, key: bytes, *options: byte
     """Stores the members within a circle or a box, with their places or distances as scores, and returns how many there are."""
     search = _Search(database.read(key, SortedSet), "GEOSEARCHSTORE", target)
     search.read(options)
-    return search.answer(database)
+    return search.reply(database)
 
 
 _CIRCLE = f"radius <M | KM | FT | MI> {_OPTIONS}"
@@ -321,7 +321,7 @@ def _around(
     search.around(longitude, latitude)
     search.within_circle(radius, unit)
     search.read(options)
-    return search.answer(database)
+    return search.reply(database)
 
 
 @command(f"GEORADIUS key longitude latitude {_CIRCLE} {_STORE}", _GROUP, "write", "denyoom", "movablekeys")
@@ -344,7 +344,7 @@ def _around_member(
     search.around_member(member)
     search.within_circle(*((radius, unit) if table else (b"0", b"M")))  # Redis does not read them if there is nothing to search
     search.read(options)
-    return search.answer(database)
+    return search.reply(database)
 
 
 @command(f"GEORADIUSBYMEMBER key member {_CIRCLE} {_STORE}", _GROUP, "write", "denyoom", "movablekeys")

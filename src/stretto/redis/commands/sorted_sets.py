@@ -217,7 +217,7 @@ def _members(table: SortedSet, ranks: Ranks, reverse: bool = False) -> list[tupl
     return found[::-1] if reverse else found
 
 
-def _answer(found: list[tuple[bytes, float]], with_scores: bool) -> Reply:
+def _reply(found: list[tuple[bytes, float]], with_scores: bool) -> Reply:
     return Scored(found) if with_scores else [member for member, _ in found]
 
 
@@ -263,7 +263,7 @@ class _Range:
 def zrange(database: Database, key: bytes, start: bytes, stop: bytes, *options: bytes) -> Reply:
     """Returns the members between two ranks, scores or names."""
     wanted = _Range(options)
-    return _answer(wanted.select(database, key, start, stop), wanted.with_scores)
+    return _reply(wanted.select(database, key, start, stop), wanted.with_scores)
 
 
 @command("ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]", _GROUP, "write", "denyoom", keys=(1, 2, 1))
@@ -304,7 +304,7 @@ def zrevrangebylex(database: Database, key: bytes, high: bytes, low: bytes, *opt
 
 def _fixed(database: Database, key: bytes, start: bytes, stop: bytes, options: tuple[bytes, ...], kind: bytes, reverse: bool) -> Reply:
     wanted = _Range(options, kind, reverse)
-    return _answer(wanted.select(database, key, start, stop), wanted.with_scores)
+    return _reply(wanted.select(database, key, start, stop), wanted.with_scores)
 
 
 @command("ZCOUNT key min max", _GROUP, "readonly", "fast")
@@ -433,7 +433,7 @@ def zrandmember(database: Database, key: bytes, *options: bytes) -> Reply:
     found = random_names(database, table, 1 if count is None else count)
     if count is None:
         return found[0] if found else None
-    return _answer([(member, table.items[member]) for member in found], len(options) == 2)
+    return _reply([(member, table.items[member]) for member in found], len(options) == 2)
 
 
 @command("ZSCAN key cursor [MATCH pattern] [COUNT count]", _GROUP, "readonly")
@@ -519,7 +519,7 @@ def _combine(database: Database, name: str, count: bytes, arguments: tuple[bytes
 
 def _combined(database: Database, name: str, count: bytes, arguments: tuple[bytes, ...]) -> Reply:
     found, with_scores = _combine(database, name, count, arguments, stores=False)
-    return _answer(sorted(found.items(), key=lambda pair: (pair[1], pair[0])), with_scores)
+    return _reply(sorted(found.items(), key=lambda pair: (pair[1], pair[0])), with_scores)
 
 
 def store_scores(database: Database, target: bytes, found: Scores) -> int:

@@ -125,7 +125,7 @@ class Notifications:
     def expire(self, database: int, key: bytes) -> None:
         """This key has expired, and was removed."""
         self._touched.pop((database, key), None)
-        self._tell(database, key, "expired", "x")
+        self._emit(database, key, "expired", "x")
 
     def finish(self, name: str, group: str, words: Sequence[bytes]) -> None:
         """The running command has ended."""
@@ -148,9 +148,9 @@ class Notifications:
             if name in _ROTATING and words[1] == words[2] and rules.rotation_notifies_push:
                 events.insert(0, "rpush" if name.endswith("MOVE") and words[4].upper() == b"RIGHT" else "lpush")
             for event in events:
-                self._tell(database, key, event, "g" if event in _GENERIC else _CLASSES.get(group, "g"))
+                self._emit(database, key, event, "g" if event in _GENERIC else _CLASSES.get(group, "g"))
         for database, key, event in added:
-            self._tell(database, key, event, _CLASSES[group])
+            self._emit(database, key, event, _CLASSES[group])
 
     def _events(self, name: str, words: Sequence[bytes], options: set[bytes], database: int, key: bytes) -> list[str]:
         if name in _PAIRS:
@@ -173,7 +173,7 @@ class Notifications:
         has_time = name in ("SETEX", "PSETEX") or (name == "SET" and not options.isdisjoint((b"EX", b"PX", b"EXAT", b"PXAT")))
         return [event, "expire"] if has_time else [event]
 
-    def _tell(self, database: int, key: bytes, event: str, letter: str) -> None:
+    def _emit(self, database: int, key: bytes, event: str, letter: str) -> None:
         if letter not in self._letters:
             return
         if "K" in self._letters:

@@ -21,7 +21,7 @@ from stretto.redis.gateway.coalescer import Coalescer, Done
 from stretto.redis.gateway.event_feed import Events
 from stretto.redis.gateway.liveness import Liveness
 from stretto.redis.gateway.pause import Pause
-from stretto.redis.gateway.write_fence import Unanswered
+from stretto.redis.gateway.write_fence import WriteFence
 from stretto.redis.store import NEWS, QUERIES, News, RedisStore
 from stretto.runtime.host.client_host import ClientHost
 from stretto.services.service import ServiceCodec
@@ -46,7 +46,7 @@ class Backend:
     """Calls the cluster's `RedisStore`, and owns the queues and fences that hold calls back.
 
     - `connections`: the open connections, whose number decides when a request is sent early;
-    - `on_news`: receives the store's events, as long as `wants_news()`;
+    - `on_events`: receives the store's events, as long as `wants_events()`;
     - `on_reset`: called when the cluster turns out to have been re-created;
     - `on_unpause`: called when a CLIENT PAUSE has ended.
     """
@@ -58,17 +58,17 @@ class Backend:
         config: ClusterConfig,
         *,
         connections: Sized,
-        on_news: Callable[[News], None],
-        wants_news: Callable[[], bool],
+        on_events: Callable[[News], None],
+        wants_events: Callable[[], bool],
         on_reset: Callable[[], None],
         on_unpause: Callable[[], None],
     ) -> None:
         self.largest_command = config.limits.max_request_bytes - _CALL_BYTES
-        self.unanswered = Unanswered()
+        self.write_fence = WriteFence()
         self.read_backlog, self.write_backlog = Backlog(), Backlog()  # replicas with full disks still serve reads
         self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
         self.pause = Pause(on_unpause)
-        self.events = Events(self.call, on_news, wants_news, self._subscribe)
+        self.events = Events(self.call, on_events, wants_events, self._subscribe)
         self._together = {method: Coalescer(method, self._submit, self.largest_command) for method in ("run", "read")}
         self._host = host
         self._definition = definition
@@ -76,7 +76,7 @@ class Backend:
         self._on_reset = on_reset
         self._calls = 0  # outstanding
         self._silent_seconds = 0  # for how long calls have been outstanding without any reply
-        self._unanswered_ticks = 0
+        self._outstanding_ticks = 0
 
     @property
     def config(self) -> ClusterConfig:
@@ -146,14 +146,14 @@ class Backend:
         self._silent_seconds += self._calls > 0
         if self._silent_seconds and self._silent_seconds % _SILENT_SECONDS == 0:
             logger.warning("the cluster has not answered for %d s; the commands of clients wait", self._silent_seconds)
-        if not self._unanswered_ticks:
+        if not self._outstanding_ticks:
             self._send_tick()
 
     def _send_tick(self) -> None:
-        self._unanswered_ticks += 1
+        self._outstanding_ticks += 1
         self.call(("tick",), self._on_ticked)
 
     def _on_ticked(self, result: bytes | StrettoError) -> None:
-        self._unanswered_ticks -= 1
+        self._outstanding_ticks -= 1
         if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MAX_EXPIRED:
             self._send_tick()

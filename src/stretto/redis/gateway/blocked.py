@@ -64,7 +64,7 @@ class BlockedClient(Protocol):
     def note_sent(self) -> None:
         """An attempt is outstanding."""
 
-    def note_answered(self) -> None:
+    def note_replied(self) -> None:
         """The attempt has its reply."""
 
     def read_on(self) -> None:
@@ -246,7 +246,7 @@ class Waiter:
         """Let the replicas execute the command, if there is something for it. `woken_at`: where an element has come."""
         if not self.is_trying:
             self.is_trying = True
-            self._backend.unanswered.when_known(partial(self._backend.liveness.when_alive, self.size, partial(self._try, woken_at)))
+            self._backend.write_fence.when_known(partial(self._backend.liveness.when_alive, self.size, partial(self._try, woken_at)))
 
     def resume(self) -> None:
         """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
@@ -306,7 +306,7 @@ class Waiter:
     def _on_outcome(self, answer: Answer | StrettoError, woken_at: WaitKey | None = None) -> None:
         self.is_trying = False
         client = self._client
-        client.note_answered()
+        client.note_replied()
         if client.waiter is not self:  # it has gone, but may have taken something
             self._pass_on(answer, woken_at)
             return
@@ -370,9 +370,9 @@ class Waiter:
         else:
             self.end(reply)
 
-    def watch(self, tell: Callable[[bytes | StrettoError | None], None]) -> None:
-        """Call `tell` when the wait ends, with the client's reply; with None if the client has gone."""
-        self._watchers.append(tell)
+    def watch(self, on_end: Callable[[bytes | StrettoError | None], None]) -> None:
+        """Call `on_end` when the wait ends, with the client's reply; with None if the client has gone."""
+        self._watchers.append(on_end)
 
     def end(self, outcome: bytes | StrettoError) -> None:
         """Give the client this reply."""
@@ -387,5 +387,5 @@ class Waiter:
                 timer.cancel()
         if self.wait_keys:
             self._waiting.remove(self)
-        for tell in self._watchers:
-            asyncio.get_running_loop().call_soon(tell, outcome)
+        for on_end in self._watchers:
+            asyncio.get_running_loop().call_soon(on_end, outcome)

@@ -29,7 +29,7 @@ class Events:
     """Delivers each event after a given number once.
 
     - `call`: calls the store with a method and its arguments;
-    - `tell`: receives the events;
+    - `deliver`: receives the events;
     - `is_wanted`: whether any client needs events;
     - `subscribe`: makes the feed of the store's events.
     """
@@ -37,12 +37,12 @@ class Events:
     def __init__(
         self,
         call: Callable[[Sequence[Any], Callable[[bytes | StrettoError], None]], None],
-        tell: Callable[[News], None],
+        deliver: Callable[[News], None],
         is_wanted: Callable[[], bool],
         subscribe: MakeFeed,
     ) -> None:
         self._call = call
-        self._tell = tell
+        self._deliver = deliver
         self._is_wanted = is_wanted
         self._subscribe = subscribe
         self._last: int | None = None  # the last delivered event; None while no client needs events
@@ -76,7 +76,7 @@ class Events:
         if self._last is not None and last > self._last:
             self._ask()
 
-    def rest(self) -> None:
+    def unsubscribe_if_idle(self) -> None:
         """Unsubscribe if no client needs events."""
         if self._last is not None and not self._is_asking and not self._is_wanted():
             self.close()
@@ -123,7 +123,7 @@ class Events:
             self._asks_again = True
         elif self._last is not None:
             self._is_asking = True
-            self._call(("news", self._last), partial(self._on_news, len(self._catching_up)))
+            self._call(("news", self._last), partial(self._on_fetched, len(self._catching_up)))
         elif self._catching_up:
             self._is_asking = True
             self._call(("latest",), self._on_latest)
@@ -137,7 +137,7 @@ class Events:
         else:
             self._ask()
 
-    def _on_news(self, earlier: int, outcome: bytes | StrettoError) -> None:
+    def _on_fetched(self, earlier: int, outcome: bytes | StrettoError) -> None:
         """Handle fetched events. `earlier`: the number of callers that were catching up when the request was sent."""
         if isinstance(outcome, ResultTooLarge):  # and it would only grow
             self._call(("latest",), partial(self._skip, earlier))
@@ -147,7 +147,7 @@ class Events:
             news = _decode(outcome)
             if self._last is not None:
                 self._last = news.last
-                self._tell(news)
+                self._deliver(news)
             if not news.has_more:
                 self._serve(earlier)
             if news.has_more or asks_again:
@@ -159,4 +159,4 @@ class Events:
         """Report a gap up to the latest event."""
         if isinstance(latest, bytes):
             latest = msgspec.msgpack.encode(News(msgspec.msgpack.decode(latest), False, True, [], []))
-        self._on_news(earlier, latest)
+        self._on_fetched(earlier, latest)

@@ -20,7 +20,7 @@ class Liveness:
         self._probe = probe
         self._max_bytes = max_bytes
         self._sessions = sessions
-        self._unanswered: list[int] = []  # their sizes, in ascending order
+        self._outstanding: list[int] = []  # their sizes, in ascending order
         self._waiting: list[Callable[[], None]] = []
         self._bytes = self._probed_bytes = 0
 
@@ -33,13 +33,13 @@ class Liveness:
 
     def expect(self, size: int) -> None:
         """An operation of `size` bytes was submitted."""
-        insort(self._unanswered, size)
+        insort(self._outstanding, size)
 
     def note(self, size: int) -> None:
         """An operation of `size` bytes has completed."""
-        index = bisect_right(self._unanswered, size) - 1
-        del self._unanswered[index]
-        if len(self._unanswered) - index >= self._sessions:
+        index = bisect_right(self._outstanding, size) - 1
+        del self._outstanding[index]
+        if len(self._outstanding) - index >= self._sessions:
             return  # the replies to the larger ones will count instead
         if size >= self._bytes:
             waiting, self._waiting, self._bytes = self._waiting, [], 0

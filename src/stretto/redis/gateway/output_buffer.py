@@ -110,14 +110,14 @@ class Outlet(asyncio.Protocol):
 
     def push(self, message: Iterable[Reply]) -> None:
         """Send a push message."""
-        self.tell(Push(message))
+        self.send_out_of_band(Push(message))
 
     def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
         """Reply to a command with messages. They are sent also if the client wants no replies."""
         self._skips = 0
         (self.collect or self._put)(b"".join(encode(Push(message), self.protocol) for message in messages))
 
-    def tell(self, reply: Reply) -> None:
+    def send_out_of_band(self, reply: Reply) -> None:
         """Send out-of-band data, which is not the reply to a command."""
         if self._is_closing:
             return

@@ -42,30 +42,30 @@ class Subscriptions:
         self.shards: dict[bytes, dict[Subscriber, int]] = {}
         self._tables = {b"": self.channels, b"p": self.patterns, b"s": self.shards}
         self._counts: OrderedDict[int, int] = OrderedDict()  # by event: how many got its message
-        self._sealed = 0
+        self._fenced_event = 0
 
     def __bool__(self) -> bool:
         return any(self._tables.values())
 
     def add(self, client: Subscriber, names: Iterable[bytes], event: int, kind: bytes = b"") -> None:
         """Subscribe to channels, or with `kind` b"p" to patterns, with b"s" to channels of shards, and send the confirmations."""
-        table, told = self._tables[kind], []
+        table, confirmations = self._tables[kind], []
         for name in names:
             there = table.setdefault(name, {})
             if client not in there:
-                there[client] = max(event, self._sealed)
+                there[client] = max(event, self._fenced_event)
                 client.subscriptions += 1
-            told.append([kind + b"subscribe", name, self._count(client, kind)])
-        client.confirm(told)
+            confirmations.append([kind + b"subscribe", name, self._count(client, kind)])
+        client.confirm(confirmations)
 
     def remove(self, client: Subscriber, names: Iterable[bytes], kind: bytes = b"") -> None:
         """Unsubscribe from these names, or from all if there are none, and send the confirmations."""
-        table, told = self._tables[kind], []
+        table, confirmations = self._tables[kind], []
         chosen = list(names) or [name for name, there in table.items() if client in there]
         for name in chosen:
             self._drop(client, table, name)
-            told.append([kind + b"unsubscribe", name, self._count(client, kind)])
-        client.confirm(told or [[kind + b"unsubscribe", None, self._count(client, kind)]])
+            confirmations.append([kind + b"unsubscribe", name, self._count(client, kind)])
+        client.confirm(confirmations or [[kind + b"unsubscribe", None, self._count(client, kind)]])
 
     def leave(self, client: Subscriber) -> None:
         """Remove all subscriptions of this client."""
@@ -88,11 +88,11 @@ class Subscriptions:
     def forget_events(self) -> None:
         """Discard the event numbers, which restart in a re-created cluster."""
         self._counts.clear()
-        self._sealed = 0
+        self._fenced_event = 0
 
-    def seal(self, event: int) -> None:
+    def fence(self, event: int) -> None:
         """Give later subscribers no message up to this event, since its receivers are being counted."""
-        self._sealed = max(self._sealed, event)
+        self._fenced_event = max(self._fenced_event, event)
 
     def count_receivers(self, channel: bytes, event: int) -> tuple[int, bool]:
         """How many get the message of this event, and whether that is final: a busy client may unsubscribe before the message comes."""
@@ -114,7 +114,7 @@ class Subscriptions:
                 found += [(client, event, [b"pmessage", pattern, channel]) for client, event in there.items()]
         return found
 
-    def tell(self, news: News) -> None:
+    def deliver(self, news: News) -> None:
         """Deliver messages. If some are missing, disconnect all subscribers."""
         if news.has_gap:
             for client in {client for table in self._tables.values() for there in table.values() for client in there}:

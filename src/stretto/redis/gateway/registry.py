@@ -61,4 +61,4 @@ class Registry(Generic[C]):
             if command and command[0].upper() not in _SECRET:
                 line = Status(origin + b"".join(b' "%b"' % quoted(word) for word in command))
                 for monitor in list(self.monitors):
-                    monitor.tell(line)
+                    monitor.send_out_of_band(line)

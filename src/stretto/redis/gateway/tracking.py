@@ -53,20 +53,20 @@ class Tracking(NamedTuple):
             fail("ERR You can't specify both OPTIN mode and OPTOUT mode")
         return cls(redirect, tuple(dict.fromkeys(flags)))
 
-    def is_asked_for(self, answer: bytes) -> bool:
+    def is_asked_for(self, choice: bytes) -> bool:
         """Whether CLIENT CACHING may say this."""
-        return (b"optin" if answer == b"YES" else b"optout") in self.flags
+        return (b"optin" if choice == b"YES" else b"optout") in self.flags
 
 
 class Repeater:
-    """Calls `tell` with the keys that it is given, once or twice `seconds` later.
+    """Calls `invalidate` with the keys that it is given, once or twice `seconds` later.
 
     Keys share their invalidations, so an idle connection gets two at most: some clients recurse for each one that precedes a reply.
     """
 
-    def __init__(self, seconds: float, tell: Callable[[list[bytes]], None]) -> None:
+    def __init__(self, seconds: float, invalidate: Callable[[list[bytes]], None]) -> None:
         self._seconds = seconds
-        self._tell = tell
+        self._invalidate = invalidate
         self._due: list[bytes] = []
         self._later: dict[bytes, None] = {}
 
@@ -78,7 +78,7 @@ class Repeater:
 
     def _go_on(self) -> None:
         if self._due:
-            self._tell(self._due)
+            self._invalidate(self._due)
         self._due, self._later = list(self._later), {}
         if self._due:
             asyncio.get_running_loop().call_later(self._seconds, self._go_on)

@@ -16,7 +16,7 @@ from functools import partial
 from time import monotonic
 
 
-class Unanswered:
+class WriteFence:
     """Counts the outstanding commands of disconnected clients, and holds later calls until those complete."""
 
     def __init__(self) -> None:

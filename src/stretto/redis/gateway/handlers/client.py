@@ -148,11 +148,11 @@ def _track(client: Client, mode: bytes, *options: bytes) -> Reply:
     return OK
 
 
-def _cache(client: Client, answer: bytes) -> Reply:
+def _cache(client: Client, choice: bytes) -> Reply:
     """Whether the next command's keys are cached. Nothing is cached for long, so it does not matter."""
-    if answer.upper() not in (b"YES", b"NO"):
+    if choice.upper() not in (b"YES", b"NO"):
         raise SyntaxFailure
-    if client.tracking is None or not client.tracking.is_asked_for(answer.upper()):
+    if client.tracking is None or not client.tracking.is_asked_for(choice.upper()):
         fail("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
     return OK
 

@@ -19,7 +19,7 @@ _decode_number: Final = msgspec.msgpack.Decoder(int).decode
 
 def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix: bytes = b"") -> Reply:
     def answer(done: Answer) -> None:
-        client.shared.subscriptions.seal(done.last_event)
+        client.shared.subscriptions.fence(done.last_event)
         count_receivers = partial(client.shared.subscriptions.count_receivers, prefix + channel, done.last_event)
         count, is_final = count_receivers()
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command

@@ -22,11 +22,11 @@ def connection(server):
         yield made
 
 
-def answers(connection, commands):
+def replies(connection, commands):
     """The output for these commands, up to the reply to a last one."""
     for command in [*commands.split(" | "), "ECHO padding", "ECHO end"]:
         connection.send(command.encode().split())
-    found = list(iter(connection.answer, ("$", b"end")))
+    found = list(iter(connection.reply, ("$", b"end")))
     assert found.pop() == ("$", b"padding")
     return found
 
@@ -42,12 +42,12 @@ def answers(connection, commands):
     ],
 )
 def test_only_the_next_command_is_skipped(connection, commands, expected):
-    assert answers(connection, commands) == expected
+    assert replies(connection, commands) == expected
 
 
 @pytest.mark.parametrize("mode", ["OFF", "SKIP"])
 def test_a_transaction_cannot_leave_out_replies(connection, mode):
-    found = answers(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
+    found = replies(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
     assert [kind for kind, _ in found] == ["+", "-", "+", "-", ":"]
     assert found[-1] == (":", b"0")
 
@@ -61,10 +61,10 @@ def test_resp2_client_gets_invalidations_only_as_a_subscriber(server, connection
 
 @pytest.mark.parametrize("commands", ["MULTI | CLIENT ID | XLEN s | EXEC", "XREAD BLOCK 1 STREAMS s 0"])
 def test_a_cache_forgets_whatever_was_read(connection, commands):
-    answers(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
-    *_, answer = (connection.call(command.encode().split()) for command in commands.split(" | "))
-    assert answer[0] != ">"
-    assert connection.answer() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
+    replies(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
+    *_, reply = (connection.call(command.encode().split()) for command in commands.split(" | "))
+    assert reply[0] != ">"
+    assert connection.reply() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
 
 
 def test_invalidation_is_repeated_for_a_cache_that_stores_the_reply_after_it(server, connection):
@@ -72,23 +72,23 @@ def test_invalidation_is_repeated_for_a_cache_that_stores_the_reply_after_it(ser
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
         other.call([b"SUBSCRIBE", b"__redis__:invalidate"])
         connection.call([b"GET", b"key"])
-        assert [other.answer()[1][-1] for _ in range(3)] == [("*", [("$", b"key")])] * 3
+        assert [other.reply()[1][-1] for _ in range(3)] == [("*", [("$", b"key")])] * 3
 
 
 @pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])
 def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
-    refused, redirect, off = answers(connection, f"CLIENT TRACKING ON {options} | CLIENT GETREDIR | CLIENT TRACKING OFF {options}")
+    refused, redirect, off = replies(connection, f"CLIENT TRACKING ON {options} | CLIENT GETREDIR | CLIENT TRACKING OFF {options}")
     assert refused[1].startswith(b"ERR BCAST is not supported")
     assert (redirect, off) == ((":", b"-1"), OK)
 
 
 def test_no_reply_overtakes_that_of_unpause(connection):
     connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
-    assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]
+    assert [connection.reply() for _ in range(3)] == [OK, OK, ("$", None)]
 
 
 def test_transaction_may_have_many_commands_with_push_replies(connection):
-    *_, confirmed = answers(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
+    *_, confirmed = replies(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
     assert confirmed == ("*", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])] * 1_000)
 
 
@@ -98,7 +98,7 @@ def test_no_reply_follows_one_that_could_not_be_delivered(server, monkeypatch):
 
     async def story():
         async with asyncio.timeout(10), gateway(server.cluster.config, "127.0.0.1", 0) as made:
-            monkeypatch.setattr(Client, "_on_answer", refuse)
+            monkeypatch.setattr(Client, "_on_reply", refuse)
             reader, writer = await asyncio.open_connection("127.0.0.1", made.port)
             writer.write(b"GET large\r\nCLIENT ID\r\n")
             with closing(writer):
