@@ -118,14 +118,14 @@ def test_ids_belong_to_the_cluster_that_was_asked(kind) -> None:
 def test_ids_are_dropped_when_a_subscription_finds_a_recreated_cluster(kind, processes: Start) -> None:
     config = config_of(1)
     processes(config)
-    former = stretto.Event("orders", None, 1, 0, b"former")
+    previous = stretto.Event("orders", None, 1, 0, b"former")
 
     def plain() -> list[int]:
         with stretto.connect(config) as cluster:
             ids = Ids(cluster, "orders", block=10)
             first = next(ids)
             with pytest.raises(stretto.ClusterReset):
-                next(cluster.subscribe(after=former))
+                next(cluster.subscribe(after=previous))
             return [first, next(ids), next(ids)]
 
     async def main() -> list[int]:
@@ -133,7 +133,7 @@ def test_ids_are_dropped_when_a_subscription_finds_a_recreated_cluster(kind, pro
             ids = AsyncIds(cluster, "orders", block=10)
             first = await anext(ids)
             with pytest.raises(stretto.ClusterReset):
-                await anext(cluster.subscribe(after=former))
+                await anext(cluster.subscribe(after=previous))
             return [first, await anext(ids), await anext(ids)]
 
     assert (plain() if kind is Ids else asyncio.run(main())) == [1, 11, 12]

@@ -175,8 +175,8 @@ def test_a_watched_key_that_changes_stops_a_transaction() -> None:
             versions = [service.marks.get((0, key)) for key in keys]
         before = [contents(service, key) for key in keys]
         redis.execute(encode_call("run", [(0, 2, [drawing.command()])]), time_ns, moment)
-        for key, version, former in zip(keys, versions, before, strict=True):
-            if contents(service, key) != former:
+        for key, version, previous in zip(keys, versions, before, strict=True):
+            if contents(service, key) != previous:
                 changed += 1
                 assert service.marks.get((0, key)) != version, key
     assert changed > 100

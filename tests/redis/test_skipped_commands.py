@@ -36,7 +36,7 @@ def filled(size):
 
 def interrupted(machine, call, line):
     """Execute the call, and interrupt it as soon as is allowed from this line on. Returns its result if it ends before."""
-    lines, former = count(), sys.gettrace()
+    lines, previous = count(), sys.gettrace()
 
     def trace(frame, event, _):
         if event == "line" and next(lines) >= line:
@@ -48,7 +48,7 @@ def interrupted(machine, call, line):
         with suppress(Interrupted):
             return machine.execute(call, 1, 1)[0]
     finally:
-        sys.settrace(former)
+        sys.settrace(previous)
         sys.setprofile(None)
 
 

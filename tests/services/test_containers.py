@@ -162,7 +162,7 @@ def test_a_large_map_is_in_parts(kind: Any, seed: int, monkeypatch: pytest.Monke
     container, journal = attached(kind[int, int]())
     twin: dict[int, int] = {}
     for turn in range(300):
-        former = dict(twin)
+        previous = dict(twin)
         for _ in range(random.randrange(6)):
             key = random.randrange(80) << 40
             if key in twin and random.random() < (0.3 if turn % 100 < 50 else 0.7):
@@ -171,7 +171,7 @@ def test_a_large_map_is_in_parts(kind: Any, seed: int, monkeypatch: pytest.Monke
                 container[key] = twin[key] = turn
         if random.random() < 0.3:
             roll_back(reversed(journal))
-            twin = former
+            twin = previous
         journal.clear()
         assert container.state() == sorted(twin.items())
         assert len(container) == len(twin)
@@ -218,7 +218,7 @@ def outcome(call: Callable[[], Any]) -> Any:
 @pytest.mark.parametrize("bound", [("b", None), ("b", float("nan")), ("b", "1"), "b", ["b"], 5, ("b",), (), ("b", 2.5), ("b", 9, "more")])
 def test_a_mistaken_bound_is_found_out_whatever_led_to_the_keys(bound: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A search that compares it with few keys may not notice it; so replicas had different results."""
-    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MAX_CHUNK", 4)
     (one, _), (other, _) = (attached(SortedSet[tuple[str, int]]()) for _ in range(2))
     mapping, _ = attached(SortedMap[tuple[str, Annotated[int, msgspec.Meta(ge=0)]], int]())
     members = [(name, number) for name in "abc" for number in range(20)]
@@ -239,7 +239,7 @@ def test_a_mistaken_bound_is_found_out_whatever_led_to_the_keys(bound: Any, monk
 
 @pytest.mark.parametrize("seed", range(5))
 def test_ordered_keys_over_many_chunks(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MAX_CHUNK", 4)
     random = Random(seed)
     plain = list(range(0, 60, 3))
     keys = sorted_keys.OrderedKeys(plain)
@@ -417,7 +417,7 @@ def test_a_container_belongs_to_one_service():
 
 @pytest.mark.parametrize("count", [3, 4, 5])
 def test_a_huge_limit_has_one_outcome_whatever_led_to_the_keys(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MAX_CHUNK", 4)
     grown, _ = attached(SortedSet[int]())
     for member in range(count):
         grown.add(member)
@@ -443,7 +443,7 @@ def test_a_list_may_be_extended_by_itself() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 40])
 def test_count_is_the_length_of_the_range(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MAX_CHUNK", 4)
     (mapping, _), (members, _) = attached(SortedMap[int, int]()), attached(SortedSet[int]())
     keys = Random(size).sample(range(50), size)
     for key in keys:

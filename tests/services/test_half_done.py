@@ -19,7 +19,7 @@ KEYS, NEW_KEYS = range(0, 16, 2), range(1, 21, 2)
 
 @pytest.fixture(autouse=True)
 def small_chunks_and_parts(monkeypatch):
-    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MAX_CHUNK", 4)
     monkeypatch.setattr(sharded_dict, "PART", 4)
     monkeypatch.setattr(sharded_dict, "_WAYS", 2)
     for module in (containers, sharded_dict):
@@ -68,7 +68,7 @@ def is_stopped(change, container, steps):
             step(frame)
         return watch_loops
 
-    former = sys.gettrace()
+    previous = sys.gettrace()
     sys.settrace(watch_loops)
     sys.setprofile(watch_calls)
     try:
@@ -77,7 +77,7 @@ def is_stopped(change, container, steps):
         return True
     finally:
         sys.setprofile(None)
-        sys.settrace(former)
+        sys.settrace(previous)
     return False
 
 

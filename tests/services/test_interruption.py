@@ -32,14 +32,14 @@ def machine() -> Iterator[ServiceMachine]:
         assert frame is not None
         machine.interrupt(frame)
 
-    former = signal.signal(signal.SIGALRM, interrupt)
+    previous = signal.signal(signal.SIGALRM, interrupt)
     signal.setitimer(signal.ITIMER_REAL, 0.01, 0.003)
     try:
         yield machine
     finally:
         signal.signal(signal.SIGALRM, signal.SIG_IGN)
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, former)
+        signal.signal(signal.SIGALRM, previous)
         gc.enable()
 
 

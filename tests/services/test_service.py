@@ -195,11 +195,11 @@ def test_a_snapshot_of_something_else_is_refused_whole() -> None:
 @contextlib.contextmanager
 def signal_ignored() -> Iterator[None]:
     """As in a replica's process: a SIGINT raises no KeyboardInterrupt in what runs."""
-    former = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    previous = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, former)
+        signal.signal(signal.SIGINT, previous)
 
 
 def test_a_person_can_interrupt_a_program_that_runs_a_service() -> None:

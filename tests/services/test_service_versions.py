@@ -235,8 +235,8 @@ class Releases(Service):
 
     @operation
     def version(self, name: str) -> str:
-        former, self.upgrade.value = self.upgrade.value, name
-        return former
+        previous, self.upgrade.value = self.upgrade.value, name
+        return previous
 
 
 class Packages(Service):

@@ -43,9 +43,9 @@ class Groups(World):
         if backup is not None:
             machine.restored(0)
 
-    def take(self, steps, most=10_000, replies=None):
-        """What the steps return; None if the client dies after `most` of them."""
-        for _ in range(most):
+    def take(self, steps, max_steps=10_000, replies=None):
+        """What the steps return; None if the client dies after `max_steps` of them."""
+        for _ in range(max_steps):
             try:
                 step = steps.send(replies)
             except StopIteration as end:
@@ -55,7 +55,7 @@ class Groups(World):
                 self.take(step.steps)
             elif not isinstance(step, Pause):
                 replies = [self.perform(ask) for ask in step]
-        assert most < 10_000, "the steps do not end"
+        assert max_steps < 10_000, "the steps do not end"
         return None
 
     def writing(self, **values):
@@ -72,11 +72,11 @@ class Groups(World):
         self.take(draft._read(keys))
         return [draft._known(key, None) for key in keys]
 
-    def shift(self, key, group, most=10_000):
-        self.take(self.client().move(key, chr(ord(key) + 1), group), most)
+    def shift(self, key, group, max_steps=10_000):
+        self.take(self.client().move(key, chr(ord(key) + 1), group), max_steps)
 
-    def repair(self, most=10_000):
-        return self.take(self.client().repair(lost=True), most)
+    def repair(self, max_steps=10_000):
+        return self.take(self.client().repair(lost=True), max_steps)
 
     def owners(self, key):
         return [name for name, group in self.groups.items() if group.read_holdings().owns(key)]
@@ -162,7 +162,7 @@ def test_every_call_of_a_restored_group_is_refused_but_those_that_repair(groups)
 def test_a_group_that_began_empty_is_noticed_at_once(groups):
     groups.shift("b", "second")
     groups.lose("third")
-    for attempt in (lambda: groups.take(groups.writing(t=2), most=20), lambda: groups.shift("t", "first")):
+    for attempt in (lambda: groups.take(groups.writing(t=2), max_steps=20), lambda: groups.shift("t", "first")):
         with pytest.raises(GroupReset, match="lacks keys that the map gives it"):
             attempt()
     assert groups.repair().ranges[-1] == MendedRange("t", None, "third", "empty")
@@ -312,7 +312,7 @@ def walk(seed):
             groups.write(**{key: value})
             safe[key] = value
         elif kind < 0.65:
-            groups.shift(key, name, most=random.randrange(5, 14))
+            groups.shift(key, name, max_steps=random.randrange(5, 14))
         elif kind < 0.8:
             backups[name].append(groups.backup(name))
         else:
@@ -322,7 +322,7 @@ def walk(seed):
                     safe = {key: last for key, last in safe.items() if any(held.owns(key) and not held.is_restored for held in others)}
                     groups.lose(lost, random.choice([None, *backups[lost]]))
                 for _ in range(random.randrange(3)):
-                    groups.repair(most=random.randrange(40))
+                    groups.repair(max_steps=random.randrange(40))
                     backups[name].append(groups.backup(name))
                     with suppress(GroupReset):
                         assert key not in safe or groups.read(key) == [safe[key]], f"walk({seed})"
@@ -407,13 +407,13 @@ def test_a_client_that_was_connected_before_the_restore_repairs_at_once(groups, 
     """Its first operation in each restored group ends with ClusterReset. Queries need no session."""
 
     def perform(ask):
-        if ask.group in former and not ask.method.__stretto_mark__.is_query:
-            former.remove(ask.group)
+        if ask.group in previous and not ask.method.__stretto_mark__.is_query:
+            previous.remove(ask.group)
             return ClusterReset("the cluster was started anew")
         return World.perform(groups, ask)
 
-    former = set(groups.groups)
-    for name in former:
+    previous = set(groups.groups)
+    for name in previous:
         groups.lose(name, groups.backup(name))
     monkeypatch.setattr(groups, "perform", perform)
     assert {part.as_of for part in groups.repair().ranges} == {"backup"}
@@ -504,12 +504,12 @@ def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_
 def test_a_group_that_was_added_after_a_repair_remembers_its_generation(groups):
     groups.take(groups.client().move("t", None, "second"))
     backups = {name: groups.backup(name) for name in ("first", "second")}
-    former = groups.repair().generation
+    previous = groups.repair().generation
     groups.lose("third")
     groups.shift("t", "third")
     for name, backup in backups.items():
         groups.lose(name, backup)
-    assert groups.repair().generation > former
+    assert groups.repair().generation > previous
 
 
 def run_until(client, method):

@@ -59,7 +59,7 @@ MAX_PERMITS = 1_000
 LONGEST_VALUE = 200
 TAKEN = 1
 """The value of the event that a lock has gained a holder. Callers that wait for a free permit ignore it."""
-_MOST = 1 << 62
+_MAX_BOUND = 1 << 62
 _AGAIN_S = 0.001
 _YIELD_S = 0.05
 """A caller that asks for a lock within so many seconds of releasing it lets the waiters go first. Else a loop would starve them."""
@@ -124,7 +124,7 @@ class Locks(Service):
         if len(value) > LONGEST_VALUE:
             raise BadLease(f"a value of {len(value)} characters; at most {LONGEST_VALUE} are possible")
         now_ns = self.now_ns
-        leases = self.lock_leases.range((name, 0), (name, _MOST))
+        leases = self.lock_leases.range((name, 0), (name, _MAX_BOUND))
         if leases:
             for key, lease in leases:
                 if lease.ends_ns <= now_ns:
@@ -165,14 +165,14 @@ class Locks(Service):
     @query
     def lock_holder(self, name: str) -> int | None:
         """The token of the lock's first holder, also of an ended lease if nobody has asked for the lock since; None if it has none."""
-        leases = self.lock_leases.range((name, 0), (name, _MOST), limit=1)
+        leases = self.lock_leases.range((name, 0), (name, _MAX_BOUND), limit=1)
         return leases[0][0][1] if leases else None
 
     @operation
     def lock_holders(self, name: str) -> tuple[list[Holder], int | None]:
         """The holders of the lock, oldest first, and the milliseconds until the first lease ends. Made for `watch`."""
         now_ns = self.now_ns
-        found = self.lock_leases.range((name, 0), (name, _MOST))
+        found = self.lock_leases.range((name, 0), (name, _MAX_BOUND))
         lasting = [(token, lease) for (_, token), lease in found if lease.ends_ns > now_ns]
         holders = [Holder(token, lease.value) for token, lease in lasting]
         return holders, _lasts_ms([lease for _, lease in lasting], now_ns) if lasting else None

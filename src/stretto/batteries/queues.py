@@ -53,7 +53,7 @@ Without a limit, jobs that keep coming due in other queues would make it wait fo
 """
 _LONGEST_PAUSE_S = 1.0
 """The longest pause between the calls of the first waiter, in seconds. No event announces a job that is put or returned with a delay."""
-_LEAST, _MOST = -(1 << 62), 1 << 62
+_MIN_BOUND, _MAX_BOUND = -(1 << 62), 1 << 62
 
 
 class BadTime(ApplicationError):
@@ -123,7 +123,7 @@ class Queues(Service):
             job = self.__retry(self.__remove(number), 0)
             if job.attempt and self.late_finish_since is not None and self.version >= self.late_finish_since:
                 self.jobs_later[number] = Later(due_ns, job)
-        ready = self.jobs_ready.range((queue, _LEAST, 0), (queue, _MOST, 0), limit=1)
+        ready = self.jobs_ready.range((queue, _MIN_BOUND, 0), (queue, _MAX_BOUND, 0), limit=1)
         if not ready:
             due = self.jobs_by_time.range(limit=1)
             return min(_LONGEST_WAIT_MS, max(1, -(-(due[0][0] - self.now_ns) // 1_000_000))) if due else _LONGEST_WAIT_MS
@@ -156,7 +156,7 @@ class Queues(Service):
     @query
     def count_jobs(self, queue: str) -> int:
         """The number of a queue's jobs that are ready. A job that has become due counts only after a `take_job`."""
-        return self.jobs_ready.count((queue, _LEAST, 0), (queue, _MOST, 0))
+        return self.jobs_ready.count((queue, _MIN_BOUND, 0), (queue, _MAX_BOUND, 0))
 
     def __has(self, number: int, attempt: int) -> bool:
         later = self.jobs_later.get(number)

@@ -34,7 +34,7 @@ from stretto.redis.data.keyspace import DATABASES, LONGEST_STRING, Function, Key
 from stretto.redis.data.notifications import SETTING
 from stretto.redis.data.streams import Stream
 from stretto.redis.data.values import List, SortedSet
-from stretto.redis.legacy.numbers import formerly
+from stretto.redis.legacy.numbers import with_legacy_numbers
 from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write
 from stretto.redis.versions import LATEST_VERSION
 from stretto.services.containers import Cell, Map, SortedMap
@@ -176,7 +176,7 @@ class RedisStore(Service):
             if answer is OK:  # the most common one
                 out(b"+OK\r\n")
                 continue
-            write(formerly(answer) if space.rules.legacy_numbers else answer, protocol, out)
+            write(with_legacy_numbers(answer) if space.rules.legacy_numbers else answer, protocol, out)
             size = len(reply) - size
             if size > LARGEST_REPLY_BYTES and command[0].upper() in READING:
                 del reply[-size:]
@@ -202,7 +202,7 @@ class RedisStore(Service):
         reply = bytearray(b"*%d\r\n" % len(commands))
         for command in commands:
             answer = call(space.databases[space.selected], command)
-            write(formerly(answer) if space.rules.legacy_numbers else answer, protocol, reply.extend)
+            write(with_legacy_numbers(answer) if space.rules.legacy_numbers else answer, protocol, reply.extend)
         return self._answer(len(commands), bytes(reply))
 
     @operation
@@ -224,7 +224,7 @@ class RedisStore(Service):
         is_vain = not all(fits) and not (any(fits) and self.keys.rules.any_ready_key_unblocks)
         reply = None if is_vain else call(chosen, command)
         if reply is not None and reply is not NO_LIST:
-            return self._answer(1, encode(formerly(reply) if self.keys.rules.legacy_numbers else reply, protocol))
+            return self._answer(1, encode(with_legacy_numbers(reply) if self.keys.rules.legacy_numbers else reply, protocol))
         self._mark(database, keys)
         again = streams.without_dollars(chosen, command) if entry.group == "stream" else []
         return Answer(0, database, self.last_event.value, encode(NO_LIST, protocol), again)
@@ -321,11 +321,11 @@ class RedisStore(Service):
     def _note_change(self, database: int, key: bytes) -> None:
         if self.keys.notifications is not None:
             self.keys.notifications.touch(database, key)
-        former = self.marks.get((database, key))
-        if former is not None:
+        previous = self.marks.get((database, key))
+        if previous is not None:
             number = self._next_event()
             self.marks[database, key] = number
-            self.changes[number] = self.changes.pop(former)
+            self.changes[number] = self.changes.pop(previous)
 
     def _publish(self, channel: bytes, text: bytes) -> None:
         self.messages[self._next_event()] = (channel, text, self.keys.now_ms)

@@ -37,12 +37,12 @@ class _Begun(NamedTuple):
 class ServicePast:
     """The state of a service at an earlier moment; see `stretto.core.state_machine.Past`. `containers`: those of the active `version`."""
 
-    def __init__(self, version: int, containers: Mapping[str, Container], former: Mapping[str, ContainerPast] | None = None) -> None:
+    def __init__(self, version: int, containers: Mapping[str, Container], previous: Mapping[str, ContainerPast] | None = None) -> None:
         self._version = version
         self._containers = containers
         self._names = list(containers)
         self._begun: dict[tuple[bytes, int], _Begun] = {}  # by cursor and size
-        copies = {} if former is None else {name: past.copy() for name, past in former.items()}
+        copies = {} if previous is None else {name: past.copy() for name, past in previous.items()}
         self._pasts: dict[str, ContainerPast] = {name: copies.get(name) or container.past() for name, container in containers.items()}
         # Keyed by identity: the object of a step may be unhashable.
         self._past_of = {id(container): self._pasts[name] for name, container in containers.items()}

@@ -399,13 +399,13 @@ def _set_item(container: List[V], index: int, value: V) -> None:
     container._items[index] = value
 
 
-def _insert_item(container: List[V], index: int, value: V, former_length: int) -> None:
-    if len(container._items) < former_length:
+def _insert_item(container: List[V], index: int, value: V, previous_length: int) -> None:
+    if len(container._items) < previous_length:
         container._items.insert(index, value)
 
 
-def _remove_item(container: List[V], index: int, former_length: int) -> None:
-    if len(container._items) > former_length:
+def _remove_item(container: List[V], index: int, previous_length: int) -> None:
+    if len(container._items) > previous_length:
         del container._items[index]
 
 

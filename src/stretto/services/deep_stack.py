@@ -50,15 +50,15 @@ def on_own_stack(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs)
 
     with _one_at_a_time:  # both settings are process-wide: no other thread may be here meanwhile
         thread = threading.Thread(target=copy_context().run, args=(run,), name="stretto deep call", daemon=True)
-        former_size, former_limit = threading.stack_size(STACK_BYTES), sys.getrecursionlimit()
+        previous_size, previous_limit = threading.stack_size(STACK_BYTES), sys.getrecursionlimit()
         try:
-            sys.setrecursionlimit(max(DEPTH, former_limit))
+            sys.setrecursionlimit(max(DEPTH, previous_limit))
             thread.start()
-            threading.stack_size(former_size)
+            threading.stack_size(previous_size)
             thread.join()
         finally:
-            threading.stack_size(former_size)
-            sys.setrecursionlimit(former_limit)
+            threading.stack_size(previous_size)
+            sys.setrecursionlimit(previous_limit)
     result, error = ended[0]
     if error is not None:
         raise error

@@ -86,12 +86,12 @@ class ServiceContext:
         "copies",
         "entropy",
         "events",
+        "is_initialized",
         "journal",
         "lazy_attributes",
         "may_grow",
         "memory_alarm",
         "random",
-        "sealed",
         "time_ns",
     )
 
@@ -100,7 +100,7 @@ class ServiceContext:
         self.containers: dict[str, Container] = {}
         self.copies = WorkingCopies(self.journal)
         self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
-        self.sealed = False
+        self.is_initialized = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
         self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
         self.entropy = 0
@@ -159,7 +159,7 @@ class Service:
     def __setattr__(self, name: str, value: Any) -> None:
         context = self.__stretto_context__
         where = f"{type(self).__name__}.{name}"
-        if context.sealed:
+        if context.is_initialized:
             raise TypeError(f"{where} is assigned outside __init__, which cannot be undone; make it a Cell")
         if name == "version" and type(value) is int and not has_version_constant(type(self)):
             raise TypeError(f"{where} is assigned; it is the version of the code, written in the class")

@@ -102,8 +102,8 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
         name = UNCOMPARED_FAILURE
         shown = _ADDRESS.sub("0x...", text)
         text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({location})" if location else "")
-    most = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
-    return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:most].decode("utf-8", "ignore")))
+    max_bytes = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
+    return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:max_bytes].decode("utf-8", "ignore")))
 
 
 def may_hide_overflow(error: BaseException) -> bool:

@@ -38,7 +38,7 @@ class ServiceInstance:
         warn_of_instance(self.service, self.mutable_attributes)
         self.variables = present_variables()
         self.context = context = self.service.__stretto_context__
-        context.sealed = True
+        context.is_initialized = True
         context.copies.close()
         context.journal.clear()
         self.containers: dict[str, Container] = dict(sorted(context.containers.items()))

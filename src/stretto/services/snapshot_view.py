@@ -82,22 +82,22 @@ class SortedPast(ContainerPast):
         self._container = container
         self._decode = decode
         self._with_values = with_values
-        self._former: Any = {}
+        self._previous: Any = {}
         """The values of the keys that have changed since; _MISSING if there was none."""
         self._gone = OrderedKeys()
         """The keys that had a value then and have been removed since, so that the container's index may lack them."""
 
     def note(self, step: Step) -> None:
-        key, former = step[2], self._former
-        if key not in former:
-            if type(former) is dict and len(former) >= LARGE:
-                former = self._former = PartedDict(former)
-            former[key] = step[3] if len(step) > 3 else _MISSING
-        if step[0] is insert and former[key] is not _MISSING and key not in self._gone:
+        key, previous = step[2], self._previous
+        if key not in previous:
+            if type(previous) is dict and len(previous) >= LARGE:
+                previous = self._previous = PartedDict(previous)
+            previous[key] = step[3] if len(step) > 3 else _MISSING
+        if step[0] is insert and previous[key] is not _MISSING and key not in self._gone:
             self._gone.add(key)
 
     def free(self) -> bool:
-        return type(self._former) is PartedDict and self._former.pop_part()
+        return type(self._previous) is PartedDict and self._previous.pop_part()
 
     def _present(self) -> OrderedKeys:
         """All keys that have not changed since, and maybe others."""
@@ -105,7 +105,7 @@ class SortedPast(ContainerPast):
         return order
 
     def read_step(self, after: bytes, room: int, begun: list[bytes]) -> tuple[bytes, bytes | None]:
-        former, items, with_values = self._former, self._container._items, self._with_values
+        previous, items, with_values = self._previous, self._container._items, self._with_values
         key = self._decode(after) if after else None
         state: list[bytes] = []  # `begun` stays as it is if this raises
         room -= sum(map(len, begun))
@@ -115,8 +115,8 @@ class SortedPast(ContainerPast):
             if gone:
                 keys = sorted({*keys, *gone})[:_AT_ONCE]
             values = values_of(items, keys, _MISSING)
-            if former:
-                then = values_of(former, keys, _UNCHANGED)
+            if previous:
+                then = values_of(previous, keys, _UNCHANGED)
                 values = [now if value is _UNCHANGED else value for value, now in zip(then, values, strict=True)]
             for pair in zip(keys, values, strict=True):
                 if pair[1] is _MISSING:

@@ -16,13 +16,13 @@ from stretto.services.interruption import keep_whole
 
 keep_whole(__name__)
 
-_MOST = 512
+_MAX_CHUNK = 512
 _STEP = 8
 """The maximum number of keys that `in_order` takes from one list at a time."""
 
 
 class OrderedKeys:
-    """Distinct keys in order, in chunks of at most `_MOST`.
+    """Distinct keys in order, in chunks of at most `_MAX_CHUNK`.
 
     Invariant: `_chunks[i]` holds, in order, the keys that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist. A
     chunk is empty only if it is the only one. How the keys are divided into chunks depends on their history; no result does.
@@ -45,9 +45,9 @@ class OrderedKeys:
         if index and chunk[index - 1] == key:
             return
         chunk.insert(index, key)
-        if len(chunk) > _MOST:
-            upper = chunk[_MOST // 2 :]
-            del chunk[_MOST // 2 :]
+        if len(chunk) > _MAX_CHUNK:
+            upper = chunk[_MAX_CHUNK // 2 :]
+            del chunk[_MAX_CHUNK // 2 :]
             self._chunks[chunk_index + 1 : chunk_index + 1] = [upper]
             self._bounds[chunk_index:chunk_index] = [upper[0]]
 
@@ -58,7 +58,7 @@ class OrderedKeys:
             for key in ordered:
                 self.add(key)
             return
-        half = _MOST // 2
+        half = _MAX_CHUNK // 2
         chunks = [ordered[start : start + half] for start in range(0, len(ordered), half)]
         if not last and chunks:
             self._chunks.pop()
@@ -91,10 +91,10 @@ class OrderedKeys:
         chunk_index = 0 if start is None else bisect_right(self._bounds, start)
         chunk = self._chunks[chunk_index]
         low = 0 if start is None else bisect_left(chunk, start)
-        most = len(chunk) if limit is None else min(low + limit, len(chunk))
-        high = most if stop is None or most < low else bisect_left(chunk, stop, low, most)
+        end = len(chunk) if limit is None else min(low + limit, len(chunk))
+        high = end if stop is None or end < low else bisect_left(chunk, stop, low, end)
         if high < low or (high == len(chunk) and chunk_index + 1 < len(self._chunks) and high - low != limit):
-            if limit is not None and limit > maxsize and len(keys := list(islice(self.span(start, stop), _MOST + 1))) <= _MOST:
+            if limit is not None and limit > maxsize and len(keys := list(islice(self.span(start, stop), _MAX_CHUNK + 1))) <= _MAX_CHUNK:
                 return keys  # `islice` refuses such a limit, but another replica may have these keys in one chunk
             return list(islice(self.span(start, stop), limit))
         return chunk[low:high]

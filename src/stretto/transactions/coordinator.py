@@ -209,11 +209,11 @@ class Coordinator:
 
     def _read_map(self) -> Steps[tuple[Places, dict[str, int]]]:
         """The map, and the groups' cluster tags for which it is valid."""
-        first, cluster_tags, former = self._groups[0], self.cluster_tags(), self._store_tag
+        first, cluster_tags, previous = self._groups[0], self.cluster_tags(), self._store_tag
         places: Places = yield from call(first, Directory.read_places, cluster_tag=cluster_tags[first])
         cluster_tags[first] = cluster_tags[first] or self._cluster_tag(first)
-        if former is not None:
-            yield from self._check_same_store(places, former not in (0, cluster_tags[first]))
+        if previous is not None:
+            yield from self._check_same_store(places, previous not in (0, cluster_tags[first]))
         if not places.ranges:
             yield from self._spread()
             places = yield from call(first, Directory.read_places, cluster_tag=cluster_tags[first])
@@ -222,7 +222,7 @@ class Coordinator:
         if places.ranges != self._ranges:
             self.maps += 1
             self._ranges = places.ranges
-        self._map, self._store_tag = (places, cluster_tags), cluster_tags[first] or former or 0
+        self._map, self._store_tag = (places, cluster_tags), cluster_tags[first] or previous or 0
         return places, cluster_tags
 
     def _refresh_map(self, silent: str) -> Steps[None]:
@@ -430,8 +430,8 @@ class Coordinator:
     def _help(self, group: str, obstacle: Holder | NotHere, waiting: Waiting) -> Steps[None]:
         """Look after an obstacle for which this client has paused once more."""
         if isinstance(obstacle, NotHere):
-            former, places = self._map, (yield from self.read_places())
-            if places.move is None and former is not None and places == former[0]:
+            previous, places = self._map, (yield from self.read_places())
+            if places.move is None and previous is not None and places == previous[0]:
                 yield from self._check_as_on_map(group)
             elif places.move is not None and waiting.pauses > _HELPED_AFTER:
                 yield from self._complete(places.move)

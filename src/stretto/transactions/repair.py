@@ -92,14 +92,14 @@ def repair(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_s
     """
     first = groups[0]
     found, places = yield from (_inspect(groups) if lost and not dry_run else _inspect_between_moves(groups))
-    least = _next_generation(found.values(), random)
+    min_generation = _next_generation(found.values(), random)
     planned = _joined(_plan(found, places, first))
     if dry_run:
-        return Mended(least, planned, 0)
+        return Mended(min_generation, planned, 0)
     if not lost:
         _check_all_owned(planned)
     by_hash = _is_by_hash(places, found, by_hash, has_splits)
-    generation, places = yield from call(first, Directory.freeze_places, least)
+    generation, places = yield from call(first, Directory.freeze_places, min_generation)
     if added := sorted(_named_by(places) - {"", *groups}):  # any time may have passed since the inspection
         raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: mend again with it")
     by_hash = places.by_hash if places.ranges else by_hash
@@ -177,21 +177,21 @@ def _inspect_between_moves(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdi
 
     The groups are asked in turn, so a look misses the keys that move meanwhile to a group that it has passed.
     """
-    former = None
+    previous = None
     for _ in range(_LOOKS):
         found, places = yield from _inspect(groups)
         moves = [held.last_move for held in found.values()]
-        if moves == former or not _unowned(_plan(found, places, groups[0])):
+        if moves == previous or not _unowned(_plan(found, places, groups[0])):
             return found, places
-        former = moves
+        previous = moves
     raise StrettoError("nothing was changed, because ranges keep moving: mend the store when the moves have ended")
 
 
 def _next_generation(holdings: Collection[Holdings], random: Random) -> int:
     """A generation that has not been used. If all groups were re-created, later ones may be forgotten, so it is a random one."""
-    least = max(max(held.generation, generation_of(held.last_move)) for held in holdings) + 1
+    min_generation = max(max(held.generation, generation_of(held.last_move)) for held in holdings) + 1
     is_remembered = any(held.last_move and not held.is_restored for held in holdings)
-    return least if is_remembered or least >= _SKIPPED_BELOW else least + random.choice(_SKIPPED)
+    return min_generation if is_remembered or min_generation >= _SKIPPED_BELOW else min_generation + random.choice(_SKIPPED)
 
 
 def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: int) -> None:

@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 from stretto.redis.resp.replies import CommandError
 
-LEAST, MOST = -(1 << 63), (1 << 63) - 1
+MIN_INTEGER, MAX_INTEGER = -(1 << 63), (1 << 63) - 1
 """The range of an integer."""
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
@@ -32,7 +32,7 @@ def integer(text: bytes, complaint: str = NOT_AN_INTEGER) -> int:
         except ValueError:
             pass
         else:
-            if b"%d" % number == text and LEAST <= number <= MOST:
+            if b"%d" % number == text and MIN_INTEGER <= number <= MAX_INTEGER:
                 return number
     raise CommandError(complaint)
 
@@ -48,15 +48,15 @@ def natural(text: bytes, complaint: str = "ERR value is out of range, must be po
 def signed(text: bytes) -> int:
     """An integer whose negative exists too. Raises CommandError."""
     number = integer(text)
-    if number == LEAST:
-        raise CommandError(f"ERR value is out of range, value must between {-MOST} and {MOST}")
+    if number == MIN_INTEGER:
+        raise CommandError(f"ERR value is out of range, value must between {-MAX_INTEGER} and {MAX_INTEGER}")
     return number
 
 
 def doubled(text: bytes) -> int:
     """A number of pairs, twice of which is an integer too. Raises CommandError."""
     number = signed(text)
-    if abs(number) > MOST // 2:
+    if abs(number) > MAX_INTEGER // 2:
         raise CommandError("ERR value is out of range")
     return number
 

@@ -176,8 +176,8 @@ class _Field:
 
     def limit(self, value: int) -> int:
         """The nearest value that it can have."""
-        least, most = (-(1 << (self.width - 1)), (1 << (self.width - 1)) - 1) if self.is_signed else (0, (1 << self.width) - 1)
-        return max(least, min(most, value))
+        minimum, maximum = (-(1 << (self.width - 1)), (1 << (self.width - 1)) - 1) if self.is_signed else (0, (1 << self.width) - 1)
+        return max(minimum, min(maximum, value))
 
 
 @command(
@@ -196,18 +196,18 @@ def bitfield(database: Database, key: bytes, *arguments: bytes) -> Reply:
         database.patch(key, end, b"")
     replies: list[int | None] = []
     for name, field, amount, overflow in steps:
-        former = field.read(database.view(key))
+        previous = field.read(database.view(key))
         if name == b"GET":
-            replies.append(former)
+            replies.append(previous)
             continue
-        value = amount if name == b"SET" else former + amount
+        value = amount if name == b"SET" else previous + amount
         limited = field.limit(value)
         if limited != value and overflow == b"FAIL":
             replies.append(None)
             continue
         kept = limited if overflow == b"SAT" else field.wrap(value)
         field.write(database, key, kept)
-        replies.append(former if name == b"SET" else kept)
+        replies.append(previous if name == b"SET" else kept)
     return replies
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.redis.commands.arguments import MOST, fail, integer
+from stretto.redis.commands.arguments import MAX_INTEGER, fail, integer
 from stretto.redis.commands.table import MANY, Subcommands, SyntaxFailure, call_subcommand, command
 from stretto.redis.data import rdb_values
 from stretto.redis.data.keyspace import Database
@@ -43,7 +43,7 @@ def restore(database: Database, key: bytes, ttl: bytes, data: bytes, *options: b
     except rdb_values.Unreadable:
         fail("ERR Bad data format")
     now_ms = database.space.now_ms
-    time_ms = min(milliseconds if b"ABSTTL" in asked else now_ms + milliseconds, MOST)
+    time_ms = min(milliseconds if b"ABSTTL" in asked else now_ms + milliseconds, MAX_INTEGER)
     if milliseconds and time_ms <= now_ms:
         database.delete(key)
         return OK

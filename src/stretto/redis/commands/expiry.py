@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from stretto.redis.commands.arguments import LEAST, MOST, fail, integer
+from stretto.redis.commands.arguments import MAX_INTEGER, MIN_INTEGER, fail, integer
 from stretto.redis.commands.table import command
 from stretto.redis.data.keyspace import Database
 from stretto.redis.resp.replies import Reply
@@ -26,7 +26,7 @@ def expiry_time(database: Database, option: bytes, amount: bytes, name: str) -> 
 def _time(database: Database, option: bytes, number: int, name: str) -> int:
     unit, is_relative = EXPIRY_UNITS[option]
     time_ms = number * unit + (database.space.now_ms if is_relative else 0)
-    if not LEAST <= number * unit <= MOST or time_ms > MOST:
+    if not MIN_INTEGER <= number * unit <= MAX_INTEGER or time_ms > MAX_INTEGER:
         _refuse(name)
     return time_ms
 
@@ -50,12 +50,12 @@ def _expire(database: Database, name: str, option: bytes, key: bytes, amount: by
     time_ms = _time(database, option, integer(amount), name)
     if database.find(key) is None:
         return 0
-    former = database.expiry_of(key)
+    previous = database.expiry_of(key)
     if (
-        (b"NX" in asked and former is not None)
-        or (b"XX" in asked and former is None)
-        or (b"GT" in asked and (former is None or time_ms <= former))
-        or (b"LT" in asked and former is not None and time_ms >= former)
+        (b"NX" in asked and previous is not None)
+        or (b"XX" in asked and previous is None)
+        or (b"GT" in asked and (previous is None or time_ms <= previous))
+        or (b"LT" in asked and previous is not None and time_ms >= previous)
     ):
         return 0
     if time_ms <= database.space.now_ms:

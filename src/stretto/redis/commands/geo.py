@@ -52,7 +52,7 @@ def _coordinates(point: Coordinates) -> Reply:
     return [Decimal(f"{degrees:.17f}".rstrip("0").rstrip(".").encode()) for degrees in point]
 
 
-@command("GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]", _GROUP, "write", "denyoom", least=4)
+@command("GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]", _GROUP, "write", "denyoom", min_args=4)
 def geoadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Adds members with their places to a sorted set, or changes the places. Returns how many are new."""
     at = 0
@@ -287,7 +287,7 @@ _OPTIONS = "[WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]"
 _AREA = "<FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>>"
 
 
-@command(f"GEOSEARCH key {_AREA} [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", _GROUP, "readonly", least=6)
+@command(f"GEOSEARCH key {_AREA} [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", _GROUP, "readonly", min_args=6)
 def geosearch(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns the members within a circle or a box."""
     search = _Search(database.read(key, SortedSet), "GEOSEARCH")
@@ -301,7 +301,7 @@ def geosearch(database: Database, key: bytes, *options: bytes) -> Reply:
     "write",
     "denyoom",
     keys=(1, 2, 1),
-    least=7,
+    min_args=7,
 )
 def geosearchstore(database: Database, target: bytes, key: bytes, *options: bytes) -> Reply:
     """Stores the members within a circle or a box, with their places or distances as scores, and returns how many there are."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from stretto.redis.commands.arguments import MOST, fail, integer
+from stretto.redis.commands.arguments import MAX_INTEGER, fail, integer
 from stretto.redis.commands.streams import LAST_ID, bound, following, id_text, is_id, parse_id, read_request, rows
 from stretto.redis.commands.table import MANY, Subcommands, SyntaxFailure, call_subcommand, command
 from stretto.redis.data.keyspace import Database
@@ -17,7 +17,7 @@ from stretto.redis.resp.replies import NO_LIST, OK, Reply, Status, Streams, show
 _GROUP = "stream"
 _TRIED = 10
 """The number of entries that XAUTOCLAIM scans for each one that it may claim."""
-_MAX_CLAIMED = MOST // 16
+_MAX_CLAIMED = MAX_INTEGER // 16
 
 
 def _group(database: Database, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
@@ -179,7 +179,7 @@ def _deliver_again(stream: Stream, group: Group, name: bytes, after: EntryId, co
     "blocking",
     "movablekeys",
     keys=None,
-    least=6,
+    min_args=6,
 )
 def xreadgroup(database: Database, *arguments: bytes) -> Reply:
     """Returns entries that no other consumer of the group gets, or with another ID than > what this one has. Waits with BLOCK."""
@@ -205,7 +205,7 @@ def xreadgroup(database: Database, *arguments: bytes) -> Reply:
     return found or NO_LIST
 
 
-@command("XACK key group id [id ...]", _GROUP, "write", "fast", least=3)
+@command("XACK key group id [id ...]", _GROUP, "write", "fast", min_args=3)
 def xack(database: Database, key: bytes, name: bytes, *entry_ids: bytes) -> Reply:
     """Says that a consumer is done with entries. Returns how many of them were not acknowledged before."""
     group = database.read(key, Stream).groups.items.get(name)
@@ -220,11 +220,11 @@ def xpending(database: Database, key: bytes, name: bytes, *arguments: bytes) -> 
     """Returns how many entries are not acknowledged, and who has them; or who has each, since when, and how often it was delivered."""
     if not arguments:
         return _summary(_group(database, key, name)[1])
-    least_ms = 0
+    min_idle_ms = 0
     if len(arguments) > 6:
         raise SyntaxFailure
     if arguments[0].upper() == b"IDLE" and len(arguments) > 1:
-        least_ms = integer(arguments[1])
+        min_idle_ms = integer(arguments[1])
         arguments = arguments[2:]
     if len(arguments) < 3:
         raise SyntaxFailure
@@ -236,11 +236,11 @@ def xpending(database: Database, key: bytes, name: bytes, *arguments: bytes) -> 
         return []
     now_ms = database.space.now_ms
     found: list[Reply] = []
-    for entry_id in owner.pending.range(first, last, None if least_ms > 0 else count):
+    for entry_id in owner.pending.range(first, last, None if min_idle_ms > 0 else count):
         if len(found) == count:
             break
         consumer, since_ms, deliveries = group.pending.items[entry_id]
-        if now_ms - since_ms >= least_ms:
+        if now_ms - since_ms >= min_idle_ms:
             found.append([id_text(entry_id), consumer, max(now_ms - since_ms, 0), deliveries])
     return found
 
@@ -294,12 +294,12 @@ class _Claim:
     _GROUP,
     "write",
     "fast",
-    least=5,
+    min_args=5,
 )
-def xclaim(database: Database, key: bytes, name: bytes, consumer: bytes, least: bytes, *arguments: bytes) -> Reply:
+def xclaim(database: Database, key: bytes, name: bytes, consumer: bytes, min_idle: bytes, *arguments: bytes) -> Reply:
     """Gives a consumer entries that others have not acknowledged for a given time, and returns them."""
     stream, group = _group(database, key, name)
-    least_ms = integer(least, "ERR Invalid min-idle-time argument for XCLAIM")
+    min_idle_ms = integer(min_idle, "ERR Invalid min-idle-time argument for XCLAIM")
     now_ms = database.space.now_ms
     wanted = _Claim(arguments, now_ms)
     if wanted.last > group.last:
@@ -310,7 +310,7 @@ def xclaim(database: Database, key: bytes, name: bytes, consumer: bytes, least: 
         delivery = group.pending.items.get(entry_id)
         if entry_id not in stream.entries.items:
             group.release(entry_id)
-        elif wanted.is_forced if delivery is None else least_ms <= 0 or now_ms - delivery[1] >= least_ms:
+        elif wanted.is_forced if delivery is None else min_idle_ms <= 0 or now_ms - delivery[1] >= min_idle_ms:
             _, _, before = delivery or (b"", 0, 1)
             deliveries = before + (not wanted.only_ids) if wanted.deliveries is None else wanted.deliveries
             group.deliver(entry_id, (consumer, wanted.since_ms, deliveries))
@@ -321,9 +321,9 @@ def xclaim(database: Database, key: bytes, name: bytes, consumer: bytes, least: 
 
 
 @command("XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]", _GROUP, "write", "fast")
-def xautoclaim(database: Database, key: bytes, name: bytes, consumer: bytes, least: bytes, start: bytes, *options: bytes) -> Reply:
+def xautoclaim(database: Database, key: bytes, name: bytes, consumer: bytes, min_idle: bytes, start: bytes, *options: bytes) -> Reply:
     """Does what XCLAIM does with the entries from an ID on. Returns where to go on, the entries, and the IDs of those that are gone."""
-    least_ms = integer(least, "ERR Invalid min-idle-time argument for XAUTOCLAIM")
+    min_idle_ms = integer(min_idle, "ERR Invalid min-idle-time argument for XAUTOCLAIM")
     first = bound(start, is_end=False)
     count, only_ids = 100, False
     remaining = list(reversed(options))
@@ -350,7 +350,7 @@ def xautoclaim(database: Database, key: bytes, name: bytes, consumer: bytes, lea
         if entry_id not in stream.entries.items:
             group.release(entry_id)
             gone.append(entry_id)
-        elif least_ms <= 0 or now_ms - since_ms >= least_ms:
+        elif min_idle_ms <= 0 or now_ms - since_ms >= min_idle_ms:
             group.deliver(entry_id, (consumer, now_ms, deliveries + (not only_ids)))
             claimed.append(entry_id)
     if claimed:

@@ -43,15 +43,15 @@ def pfadd(database: Database, key: bytes, *elements: bytes) -> Reply:
     return int(changed)
 
 
-def _raise(database: Database, key: bytes, register: int, least: int) -> bool:
+def _raise(database: Database, key: bytes, register: int, minimum: int) -> bool:
     """Let a register have at least this value. Returns whether that has changed it."""
     at, shift = divmod(register * 6, 8)
     at += _HEADER_BYTES
     data = database.view(key)[at : at + 2]
     bits = int.from_bytes(data, "little")
-    if bits >> shift & 0x3F >= least:
+    if bits >> shift & 0x3F >= minimum:
         return False
-    database.patch(key, at, (bits & ~(0x3F << shift) | least << shift).to_bytes(len(data), "little"))
+    database.patch(key, at, (bits & ~(0x3F << shift) | minimum << shift).to_bytes(len(data), "little"))
     return True
 
 
@@ -188,10 +188,10 @@ def _estimate(registers: bytes) -> int:
 def _sigma(share: float) -> float:
     if share == 1:
         return float("inf")
-    factor, total, former = 1.0, share, 0.0
-    while total != former:
+    factor, total, previous = 1.0, share, 0.0
+    while total != previous:
         share *= share
-        former = total
+        previous = total
         total += share * factor
         factor += factor
     return total
@@ -200,10 +200,10 @@ def _sigma(share: float) -> float:
 def _tau(share: float) -> float:
     if share in (0, 1):
         return 0.0
-    factor, total, former = 1.0, 1 - share, 0.0
-    while total != former:
+    factor, total, previous = 1.0, 1 - share, 0.0
+    while total != previous:
         share = sqrt(share)
-        former = total
+        previous = total
         factor /= 2
         total -= (1 - share) ** 2 * factor
     return total / 3

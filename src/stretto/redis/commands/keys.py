@@ -220,7 +220,7 @@ def numbered(database: Database, number: bytes, complaint: str = NOT_AN_INTEGER)
 _ASKED = (b"ENCODING", b"REFCOUNT", b"IDLETIME", b"FREQ")
 
 
-@command("OBJECT ENCODING key", _GROUP, "readonly", keys=(2, 2, 1), least=1)
+@command("OBJECT ENCODING key", _GROUP, "readonly", keys=(2, 2, 1), min_args=1)
 def object_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
     """Returns how a real Redis would keep the value of a key (ENCODING), or what is always the same here (REFCOUNT, IDLETIME)."""
     name = subcommand.upper()

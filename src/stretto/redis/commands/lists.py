@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from stretto.redis.commands.arguments import MOST, fail, floating, integer, natural, signed, span
+from stretto.redis.commands.arguments import MAX_INTEGER, fail, floating, integer, natural, signed, span
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
 from stretto.redis.data.keyspace import Database
 from stretto.redis.data.values import List
@@ -59,11 +59,11 @@ def _take(database: Database, key: bytes, items: List, count: int, left: bool) -
 def _pop(database: Database, name: bytes, key: bytes, count: tuple[bytes, ...], left: bool) -> Reply:
     if len(count) > 1:
         fail(wrong_number(name))
-    most = natural(count[0]) if count else 1
+    max_count = natural(count[0]) if count else 1
     items = database.read(key, List)
     if not items:
         return NO_LIST if count else None
-    taken = _take(database, key, items, most, left)
+    taken = _take(database, key, items, max_count, left)
     return taken if count else taken[0]
 
 
@@ -155,9 +155,9 @@ def ltrim(database: Database, key: bytes, start: bytes, stop: bytes) -> Reply:
 @command("LREM key count element", _GROUP, "write")
 def lrem(database: Database, key: bytes, count: bytes, element: bytes) -> Reply:
     """Removes the first elements that equal this one; with a negative count the last ones, with 0 all."""
-    most = integer(count)
+    max_count = integer(count)
     items = database.read(key, List)
-    removed = list(islice(items.find(element, reverse=most < 0), min(abs(most), MOST) or None))
+    removed = list(islice(items.find(element, reverse=max_count < 0), min(abs(max_count), MAX_INTEGER) or None))
     if removed:
         items.drop(sorted(removed))
         database.changed(key)
@@ -229,7 +229,7 @@ def rpoplpush(database: Database, source: bytes, target: bytes) -> Reply:
     return _move(database, source, target, False, True)
 
 
-@command("LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", _GROUP, "write", keys=None, least=3)
+@command("LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", _GROUP, "write", keys=None, min_args=3)
 def lmpop(database: Database, count: bytes, *arguments: bytes) -> Reply:
     """Removes elements of the first of these lists that has any, and returns its key and the elements."""
     return _pop_several(database, count, arguments, b"0")
@@ -237,11 +237,11 @@ def lmpop(database: Database, count: bytes, *arguments: bytes) -> Reply:
 
 def _pop_several(database: Database, count: bytes, arguments: tuple[bytes, ...], timeout: bytes) -> Reply:
     keys, [side, *options] = numbered_keys(count, arguments, 1)
-    left, most = _side(side), pop_count(options)
+    left, max_count = _side(side), pop_count(options)
     check_timeout(timeout)
     for key in keys:
         if items := database.read(key, List):
-            return [key, _take(database, key, items, most, left)]
+            return [key, _take(database, key, items, max_count, left)]
     return NO_LIST
 
 
@@ -279,7 +279,7 @@ def pop_count(options: list[bytes]) -> int:
 def check_timeout(text: bytes) -> float:
     """How many seconds to wait; 0 for ever. Raises CommandError."""
     seconds = floating(text, "ERR timeout is not a float or out of range")
-    if not 0 <= seconds <= MOST // 1_000:  # Redis counts milliseconds, and finds them negative from there on
+    if not 0 <= seconds <= MAX_INTEGER // 1_000:  # Redis counts milliseconds, and finds them negative from there on
         fail("ERR timeout is negative")
     return seconds
 
@@ -293,13 +293,13 @@ def _pop_first(database: Database, arguments: tuple[bytes, ...], left: bool) -> 
     return NO_LIST
 
 
-@command("BLPOP key [key ...] timeout", _GROUP, "write", "blocking", keys=(1, -2, 1), least=2)
+@command("BLPOP key [key ...] timeout", _GROUP, "write", "blocking", keys=(1, -2, 1), min_args=2)
 def blpop(database: Database, *arguments: bytes) -> Reply:
     """Removes the first element of the first of these lists that has any, and returns its key and the element. Waits for one."""
     return _pop_first(database, arguments, left=True)
 
 
-@command("BRPOP key [key ...] timeout", _GROUP, "write", "blocking", keys=(1, -2, 1), least=2)
+@command("BRPOP key [key ...] timeout", _GROUP, "write", "blocking", keys=(1, -2, 1), min_args=2)
 def brpop(database: Database, *arguments: bytes) -> Reply:
     """Removes the last element of the first of these lists that has any, and returns its key and the element. Waits for one."""
     return _pop_first(database, arguments, left=False)
@@ -320,7 +320,7 @@ def brpoplpush(database: Database, source: bytes, target: bytes, timeout: bytes)
     return _move(database, source, target, False, True)
 
 
-@command("BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", _GROUP, "write", "blocking", keys=None, least=4)
+@command("BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", _GROUP, "write", "blocking", keys=None, min_args=4)
 def blmpop(database: Database, timeout: bytes, count: bytes, *arguments: bytes) -> Reply:
     """Does what LMPOP does, and waits for elements."""
     return _pop_several(database, count, arguments, timeout)

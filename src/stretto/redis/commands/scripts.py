@@ -94,7 +94,7 @@ def _refusal(rules: Rules, entry: Entry | None, words: Sequence[bytes], may_writ
     """Why a script may not run a command, if so. Blocking commands on lists and sorted sets take what is there."""
     if entry is None:
         return _UNKNOWN
-    if len(words) <= entry.least or (entry.least == entry.most and len(words) > entry.most + 1):
+    if len(words) <= entry.min_args or (entry.min_args == entry.max_args and len(words) > entry.max_args + 1):
         return _WRONG_NUMBER
     if "noscript" in entry.flags:
         return _NOT_ALLOWED

@@ -75,9 +75,9 @@ def smove(database: Database, source: bytes, target: bytes, member: bytes) -> Re
 @command("SPOP key [count]", _GROUP, "write", "fast")
 def spop(database: Database, key: bytes, count: bytes | None = None) -> Reply:
     """Removes and returns a random member of a set, or `count` different ones."""
-    most = 1 if count is None else natural(count)
+    max_count = 1 if count is None else natural(count)
     table = database.read(key, Set)
-    found = random_names(database, table, most)
+    found = random_names(database, table, max_count)
     if found:
         for name in found:
             table.remove(name)
@@ -165,7 +165,7 @@ def sdiffstore(database: Database, target: bytes, key: bytes, *keys: bytes) -> R
     return _store(database, target, _difference(database, (key, *keys)))
 
 
-@command("SINTERCARD numkeys key [key ...] [LIMIT limit]", _GROUP, "readonly", keys=None, least=2)
+@command("SINTERCARD numkeys key [key ...] [LIMIT limit]", _GROUP, "readonly", keys=None, min_args=2)
 def sintercard(database: Database, count: bytes, *arguments: bytes) -> Reply:
     """Returns how many members all of these sets have, or the limit if there are more."""
     number = positive(count, "numkeys")

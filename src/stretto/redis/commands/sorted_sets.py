@@ -26,7 +26,7 @@ By = Callable[[SortedSet, bytes, bytes], Ranks]
 """Turns two bounds into ranks."""
 
 
-@command("ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]", _GROUP, "write", "denyoom", "fast", least=3)
+@command("ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]", _GROUP, "write", "denyoom", "fast", min_args=3)
 def zadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Adds members to a sorted set, or changes their scores. Returns how many are new."""
     options: set[bytes] = set()
@@ -53,11 +53,11 @@ def zadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
         return _add_to(database, table, key, pairs[1], scores[0], options)
     added = changed = 0
     for member, score in zip(pairs[1::2], scores, strict=True):
-        former = table.items.get(member)
-        if _may_set(former, score, options) and score != former:
+        previous = table.items.get(member)
+        if _may_set(previous, score, options) and score != previous:
             table = database.open(key, SortedSet)
             table.put(member, score)
-            added += former is None
+            added += previous is None
             changed += 1
     if changed:
         database.changed(key)
@@ -69,20 +69,20 @@ def _score_setter(database: Database, key: bytes) -> Callable[[bytes, float], bo
     return table.put_as_in_versions_2_to_7 if database.space.rules.equal_score_depends_on_packing else table.put
 
 
-def _may_set(former: float | None, score: float, options: set[bytes]) -> bool:
-    """Whether the options allow a member that had the score `former` to have another."""
-    if former is None:
+def _may_set(previous: float | None, score: float, options: set[bytes]) -> bool:
+    """Whether the options allow a member that had the score `previous` to have another."""
+    if previous is None:
         return b"XX" not in options
-    return b"NX" not in options and not (b"GT" in options and score <= former) and not (b"LT" in options and score >= former)
+    return b"NX" not in options and not (b"GT" in options and score <= previous) and not (b"LT" in options and score >= previous)
 
 
 def _add_to(database: Database, table: SortedSet, key: bytes, member: bytes, amount: float, options: set[bytes]) -> float | None:
     """Add to the score of a member, and return the sum; None if the options do not allow it."""
-    former = table.items.get(member)
-    score = amount if former is None else former + amount
+    previous = table.items.get(member)
+    score = amount if previous is None else previous + amount
     if isnan(score) and not (b"NX" in options and database.space.rules.zadd_nx_ignores_nan):
         fail(_NOT_A_NUMBER)
-    if not _may_set(former, score, options):
+    if not _may_set(previous, score, options):
         return None
     _score_setter(database, key)(member, score)
     database.changed(key)
@@ -162,9 +162,9 @@ def _score_bound(text: bytes) -> tuple[float, bool]:
 
 
 def _by_score(table: SortedSet, low: bytes, high: bytes) -> Ranks:
-    (least, is_above), (most, is_below) = _score_bound(low), _score_bound(high)
-    start = _score_rank(table, least, is_above)
-    return start, max(start, _score_rank(table, most, not is_below))
+    (minimum, is_above), (maximum, is_below) = _score_bound(low), _score_bound(high)
+    start = _score_rank(table, minimum, is_above)
+    return start, max(start, _score_rank(table, maximum, not is_below))
 
 
 def _score_rank(table: SortedSet, score: float, after: bool) -> int:
@@ -359,8 +359,8 @@ def _take(database: Database, key: bytes, table: SortedSet, count: int, highest:
 
 
 def _pop(database: Database, key: bytes, count: bytes | None, highest: bool) -> Reply:
-    most = 1 if count is None else natural(count)
-    found = _take(database, key, database.read(key, SortedSet), most, highest)
+    max_count = 1 if count is None else natural(count)
+    found = _take(database, key, database.read(key, SortedSet), max_count, highest)
     return Scored(found) if count is not None else list(found[0]) if found else []
 
 
@@ -376,7 +376,7 @@ def zpopmax(database: Database, key: bytes, count: bytes | None = None) -> Reply
     return _pop(database, key, count, highest=True)
 
 
-@command("ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]", _GROUP, "write", keys=None, least=3)
+@command("ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]", _GROUP, "write", keys=None, min_args=3)
 def zmpop(database: Database, count: bytes, *arguments: bytes) -> Reply:
     """Removes members with the lowest or highest scores from the first of these sorted sets that has any."""
     return _pop_several(database, count, arguments, b"0")
@@ -386,11 +386,11 @@ def _pop_several(database: Database, count: bytes, arguments: tuple[bytes, ...],
     keys, [where, *options] = numbered_keys(count, arguments, 1)
     if where.upper() not in (b"MIN", b"MAX"):
         raise SyntaxFailure
-    most = pop_count(options)
+    max_count = pop_count(options)
     check_timeout(timeout)
     for key in keys:
         if table := database.read(key, SortedSet):
-            return [key, [list(pair) for pair in _take(database, key, table, most, where.upper() == b"MAX")]]
+            return [key, [list(pair) for pair in _take(database, key, table, max_count, where.upper() == b"MAX")]]
     return NO_LIST
 
 
@@ -403,19 +403,19 @@ def _pop_first(database: Database, arguments: tuple[bytes, ...], highest: bool) 
     return NO_LIST
 
 
-@command("BZPOPMIN key [key ...] timeout", _GROUP, "write", "fast", "blocking", keys=(1, -2, 1), least=2)
+@command("BZPOPMIN key [key ...] timeout", _GROUP, "write", "fast", "blocking", keys=(1, -2, 1), min_args=2)
 def bzpopmin(database: Database, *arguments: bytes) -> Reply:
     """Removes the member with the lowest score from the first of these sorted sets that has any. Waits for one."""
     return _pop_first(database, arguments, highest=False)
 
 
-@command("BZPOPMAX key [key ...] timeout", _GROUP, "write", "fast", "blocking", keys=(1, -2, 1), least=2)
+@command("BZPOPMAX key [key ...] timeout", _GROUP, "write", "fast", "blocking", keys=(1, -2, 1), min_args=2)
 def bzpopmax(database: Database, *arguments: bytes) -> Reply:
     """Removes the member with the highest score from the first of these sorted sets that has any. Waits for one."""
     return _pop_first(database, arguments, highest=True)
 
 
-@command("BZMPOP timeout numkeys key [key ...] <MIN | MAX> [COUNT count]", _GROUP, "write", "blocking", keys=None, least=4)
+@command("BZMPOP timeout numkeys key [key ...] <MIN | MAX> [COUNT count]", _GROUP, "write", "blocking", keys=None, min_args=4)
 def bzmpop(database: Database, timeout: bytes, count: bytes, *arguments: bytes) -> Reply:
     """Does what ZMPOP does, and waits for members."""
     return _pop_several(database, count, arguments, timeout)
@@ -576,7 +576,7 @@ def zdiffstore(database: Database, target: bytes, count: bytes, key: bytes, *arg
     return store_scores(database, target, _combine(database, "zdiffstore", count, (key, *arguments), stores=True)[0])
 
 
-@command("ZINTERCARD numkeys key [key ...] [LIMIT limit]", _GROUP, "readonly", keys=None, least=2)
+@command("ZINTERCARD numkeys key [key ...] [LIMIT limit]", _GROUP, "readonly", keys=None, min_args=2)
 def zintercard(database: Database, count: bytes, *arguments: bytes) -> Reply:
     """Returns how many members all of these sorted sets have, or the limit if there are more."""
     keys, options = _input_keys("zintercard", count, arguments)

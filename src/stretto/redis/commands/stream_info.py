@@ -40,9 +40,9 @@ def _describe_stream(database: Database, key: bytes, *options: bytes) -> Reply:
         ends = [next(iter(rows(stream, entries.range(NO_ID, LAST_ID, 1, reverse))), None) for reverse in (False, True)]
         return facts | _facts(groups=len(stream.groups), first_entry=ends[0], last_entry=ends[1])
     count = integer(options[2]) if len(options) == 3 else _SHOWN
-    most = None if count == 0 else count if count > 0 else _SHOWN
-    groups = [_describe_group(database, stream, name, group, most) for name, group in stream.groups.pairs()]
-    return facts | _facts(entries=rows(stream, entries.range(NO_ID, LAST_ID, most)), groups=groups)
+    max_count = None if count == 0 else count if count > 0 else _SHOWN
+    groups = [_describe_group(database, stream, name, group, max_count) for name, group in stream.groups.pairs()]
+    return facts | _facts(entries=rows(stream, entries.range(NO_ID, LAST_ID, max_count)), groups=groups)
 
 
 def _lag(database: Database, stream: Stream, group: Group) -> int | None:
@@ -53,7 +53,7 @@ def _lag(database: Database, stream: Stream, group: Group) -> int | None:
     return stream.lag(group)
 
 
-def _describe_group(database: Database, stream: Stream, name: bytes, group: Group, most: int | None) -> Reply:
+def _describe_group(database: Database, stream: Stream, name: bytes, group: Group, max_count: int | None) -> Reply:
     pending = group.pending
     return _facts(
         name=name,
@@ -61,14 +61,14 @@ def _describe_group(database: Database, stream: Stream, name: bytes, group: Grou
         entries_read=group.read,
         lag=_lag(database, stream, group),
         pel_count=len(pending),
-        pending=[[id_text(entry_id), *pending.items[entry_id]] for entry_id in pending.range(NO_ID, LAST_ID, most)],
+        pending=[[id_text(entry_id), *pending.items[entry_id]] for entry_id in pending.range(NO_ID, LAST_ID, max_count)],
         consumers=[
             _facts(
                 name=consumer,
                 seen_time=each.seen_ms,
                 active_time=-1 if each.active_ms is None else each.active_ms,
                 pel_count=len(each.pending),
-                pending=[[id_text(entry_id), *pending.items[entry_id][1:]] for entry_id in each.pending.range(NO_ID, LAST_ID, most)],
+                pending=[[id_text(entry_id), *pending.items[entry_id][1:]] for entry_id in each.pending.range(NO_ID, LAST_ID, max_count)],
             )
             for consumer, each in group.consumers.pairs()
         ],

@@ -72,7 +72,7 @@ class _Options:
     def __init__(self, arguments: Sequence[bytes], rules: Rules, is_adding: bool) -> None:
         self.must_exist = self._is_rough = False
         self._kind = previous = b""
-        self._most_removed: int | None = None
+        self._max_removed: int | None = None
         at = 0
         while at < len(arguments):
             option, has_value = arguments[at].upper(), at + 1 < len(arguments)
@@ -88,13 +88,13 @@ class _Options:
                 if option == b"MINID":
                     self._first = parse_id(arguments[at])
                 else:
-                    self._most = integer(arguments[at])
-                    if self._most < 0:
+                    self._max_length = integer(arguments[at])
+                    if self._max_length < 0:
                         fail("ERR The MAXLEN argument must be >= 0.")
             elif option == b"LIMIT" and has_value and (rules.trim_options_in_any_order or previous in (b"MAXLEN", b"MINID")):
                 at += 1
-                self._most_removed = integer(arguments[at])
-                if self._most_removed < 0:
+                self._max_removed = integer(arguments[at])
+                if self._max_removed < 0:
                     fail("ERR The LIMIT argument must be >= 0.")
             else:
                 break
@@ -103,21 +103,21 @@ class _Options:
 
     def check(self) -> None:
         """Raise CommandError if the options conflict. This is reported after all other errors."""
-        if self._most_removed and not self._kind:
+        if self._max_removed and not self._kind:
             fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
-        if self._most_removed is not None and not self._is_rough:
+        if self._max_removed is not None and not self._is_rough:
             fail("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
     def apply(self, stream: Stream, rules: Rules) -> int:
         """Remove the other entries, as far as LIMIT allows, and return how many there were."""
         if not self._kind:
             return 0
-        most = (self._most_removed or None) if rules.trim_honours_limit else None
+        max_count = (self._max_removed or None) if rules.trim_honours_limit else None
         if self._kind == b"MAXLEN":
-            surplus = len(stream) - self._most
-            removed = stream.entries.range(NO_ID, LAST_ID, min(surplus, most or surplus)) if surplus > 0 else []
+            surplus = len(stream) - self._max_length
+            removed = stream.entries.range(NO_ID, LAST_ID, min(surplus, max_count or surplus)) if surplus > 0 else []
         else:
-            removed = [entry_id for entry_id in stream.entries.range(NO_ID, self._first, most) if entry_id < self._first]
+            removed = [entry_id for entry_id in stream.entries.range(NO_ID, self._first, max_count) if entry_id < self._first]
         for entry_id in removed:
             stream.entries.remove(entry_id)
         return len(removed)
@@ -129,7 +129,7 @@ class _Options:
     "write",
     "denyoom",
     "fast",
-    least=4,
+    min_args=4,
 )
 def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Adds an entry to a stream, and returns its ID."""
@@ -153,7 +153,7 @@ def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     return id_text(entry_id)
 
 
-@command("XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", _GROUP, "write", least=3)
+@command("XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", _GROUP, "write", min_args=3)
 def xtrim(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Removes the oldest entries of a stream, and returns how many."""
     options = _Options(arguments, database.space.rules, is_adding=False)
@@ -304,7 +304,7 @@ def read_request(
 
 
 @command(
-    "XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]", _GROUP, "readonly", "blocking", "movablekeys", keys=None, least=3
+    "XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]", _GROUP, "readonly", "blocking", "movablekeys", keys=None, min_args=3
 )
 def xread(database: Database, *arguments: bytes) -> Reply:
     """Returns the entries after an ID, for several streams. Waits for one with BLOCK."""

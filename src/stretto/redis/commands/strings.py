@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal, InvalidOperation
 from fractions import Fraction
 
-from stretto.redis.commands.arguments import LEAST, MOST, NOT_A_FLOAT, NOT_AN_INTEGER, fail, integer
+from stretto.redis.commands.arguments import MAX_INTEGER, MIN_INTEGER, NOT_A_FLOAT, NOT_AN_INTEGER, fail, integer
 from stretto.redis.commands.expiry import EXPIRY_UNITS, expiry_time
 from stretto.redis.commands.table import SyntaxFailure, command
 from stretto.redis.data.keyspace import LONGEST_STRING, Database
@@ -30,14 +30,14 @@ def set_(database: Database, key: bytes, value: bytes, *options: bytes) -> Reply
     condition = None
     expiry: tuple[bytes, bytes] | None = None
     may_repeat = database.space.rules.expiry_options_may_repeat
-    returns_former = keeps_expiry = False
+    returns_previous = keeps_expiry = False
     remaining = list(reversed(options))
     while remaining:
         option = remaining.pop().upper()
         if option in (b"NX", b"XX") and condition in (None, option):
             condition = option
         elif option == b"GET":
-            returns_former = True
+            returns_previous = True
         elif option == b"KEEPTTL" and expiry is None:
             keeps_expiry = True
         elif option in EXPIRY_UNITS and remaining and not keeps_expiry and (expiry is None or (may_repeat and expiry[0] == option)):
@@ -45,13 +45,13 @@ def set_(database: Database, key: bytes, value: bytes, *options: bytes) -> Reply
         else:
             raise SyntaxFailure
     time_ms = None if expiry is None else expiry_time(database, *expiry, "set")
-    former = database.string(key) if returns_former else None
+    previous = database.string(key) if returns_previous else None
     if condition is not None and (database.find(key) is None) != (condition == b"NX"):
-        return former
+        return previous
     database.put(key, value, keep_expiry=keeps_expiry)
     if time_ms is not None:
         database.expire_at(key, time_ms)
-    return former if returns_former else OK
+    return previous if returns_previous else OK
 
 
 @command("SETNX key value", _GROUP, "write", "denyoom", "fast")
@@ -84,9 +84,9 @@ def psetex(database: Database, key: bytes, milliseconds: bytes, value: bytes) ->
 @command("GETSET key value", _GROUP, "write", "denyoom", "fast")
 def getset(database: Database, key: bytes, value: bytes) -> Reply:
     """Sets the string value of a key and returns the former one."""
-    former = database.string(key)
+    previous = database.string(key)
     database.put(key, value)
-    return former
+    return previous
 
 
 @command("GETDEL key", _GROUP, "write", "fast")
@@ -213,7 +213,7 @@ def incrby(database: Database, key: bytes, increment: bytes) -> Reply:
 def decrby(database: Database, key: bytes, decrement: bytes) -> Reply:
     """Subtracts a number from the integer value of a key."""
     amount = integer(decrement)
-    if amount == LEAST:
+    if amount == MIN_INTEGER:
         fail("ERR decrement would overflow")
     return _add(database, key, -amount)
 
@@ -227,7 +227,7 @@ def _add(database: Database, key: bytes, amount: int) -> int:
 def add_integers(value: bytes | None, amount: int, complaint: str) -> int:
     """The sum of a text, which counts as 0 if it is None, and a number. Raises CommandError with `complaint` if the text is no integer."""
     total = (0 if value is None else integer(value, complaint)) + amount
-    if not LEAST <= total <= MOST:
+    if not MIN_INTEGER <= total <= MAX_INTEGER:
         fail("ERR increment or decrement would overflow")
     return total
 
@@ -244,8 +244,8 @@ def incrbyfloat(database: Database, key: bytes, increment: bytes) -> Reply:
 def add_floats(rules: Rules, value: bytes | None, amount: bytes, complaint: str) -> bytes:
     """The sum of two texts, as a text without an exponent. Raises CommandError, with `complaint` if the first is no number."""
     added = _number(rules, amount, NOT_A_FLOAT)
-    former = _number(rules, b"0" if value is None else value, complaint)
-    if former is None or added is None or abs(total := _rounded(former + added)) >= _INFINITE:
+    previous = _number(rules, b"0" if value is None else value, complaint)
+    if previous is None or added is None or abs(total := _rounded(previous + added)) >= _INFINITE:
         fail("ERR increment would produce NaN or Infinity")
     whole, fraction = divmod(abs(round(total * 10**_DIGITS)), 10**_DIGITS)
     digits = Decimal(whole) if rules.long_float_increments else whole  # Python writes no integer of more than 4,300 digits

@@ -22,7 +22,7 @@ class Entry:
     """A command.
 
     - `name`: in capital letters; `usage`: its arguments, as manuals write them; `group`: the name of the manual's chapter;
-    - `run(database, *arguments)`: executes it; `least`, `most`: the bounds on its number of arguments;
+    - `run(database, *arguments)`: executes it; `min_args`, `max_args`: the bounds on its number of arguments;
     - `flags`: those that clients know from COMMAND;
     - `keys`: which arguments are keys, counted from 1: the first, the last (from the end, if negative) and the step; or None;
     - `since`: the first version of the store that has it.
@@ -32,8 +32,8 @@ class Entry:
     usage: str
     group: str
     run: Callable[..., Reply]
-    least: int
-    most: int
+    min_args: int
+    max_args: int
     flags: tuple[str, ...]
     keys: tuple[int, int, int] | None
     since: int = 1
@@ -41,7 +41,7 @@ class Entry:
     @property
     def arity(self) -> int:
         """How many words a call has; the negative number if it may have more."""
-        return self.least + 1 if self.least == self.most else -self.least - 1
+        return self.min_args + 1 if self.min_args == self.max_args else -self.min_args - 1
 
     @property
     def summary(self) -> str:
@@ -58,10 +58,10 @@ class Table(dict[bytes, Entry]):
         group: str,
         *flags: str,
         keys: tuple[int, int, int] | None = (1, 1, 1),
-        least: int | None = None,
+        min_args: int | None = None,
         since: int = 1,
     ) -> Callable[[F], F]:
-        """Add a function to the table. `usage` begins with the name of the command. `least`: if it is more than the function needs."""
+        """Add a function to the table. `usage` begins with the name of the command. `min_args`: if it is more than the function needs."""
 
         def added(function: F) -> F:
             name, _, arguments = usage.partition(" ")
@@ -69,8 +69,8 @@ class Table(dict[bytes, Entry]):
             needed = sum(
                 parameter.default is parameter.empty and parameter.kind is not parameter.VAR_POSITIONAL for parameter in parameters
             )
-            most = MANY if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters) else len(parameters)
-            entry = Entry(name.encode(), arguments, group, function, needed if least is None else least, most, flags, keys, since)
+            max_args = MANY if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters) else len(parameters)
+            entry = Entry(name.encode(), arguments, group, function, needed if min_args is None else min_args, max_args, flags, keys, since)
             assert entry.name not in self
             self[entry.name] = self[entry.name.lower()] = entry
             return function
@@ -93,9 +93,9 @@ def find(command: Sequence[bytes], table: Table = COMMANDS) -> Entry:
     if entry is None:
         raise CommandError(unknown(command))
     count = len(command) - 1
-    if count < entry.least or (count > entry.most and entry.least == entry.most):
+    if count < entry.min_args or (count > entry.max_args and entry.min_args == entry.max_args):
         raise CommandError(wrong_number(entry.name))
-    if count > entry.most:
+    if count > entry.max_args:
         raise SyntaxFailure
     return entry
 
@@ -106,7 +106,7 @@ def call(database: Database, command: Sequence[bytes]) -> Reply:
         entry, space = COMMANDS.get(command[0]) or COMMANDS.get(command[0].upper()), database.space
         if entry is not None and entry.since > space.version:
             raise CommandError(unknown(command))
-        if entry is None or not entry.least < len(command) <= entry.most + 1:
+        if entry is None or not entry.min_args < len(command) <= entry.max_args + 1:
             entry = find(command)
         if space.is_out_of_memory and may_grow(command, entry.flags):
             raise CommandError(OOM)
@@ -132,8 +132,8 @@ def call_subcommand(table: Subcommands, name: bytes, caller: Any, subcommand: by
         return help_for(name, table)
     if found is None:
         raise CommandError(f"ERR unknown subcommand '{shown(subcommand)}'. Try {name.decode().upper()} HELP.")
-    run, least, most = found
-    if not least <= len(arguments) <= most:
+    run, min_args, max_args = found
+    if not min_args <= len(arguments) <= max_args:
         raise CommandError(wrong_number(name + b"|" + subcommand))
     return run(caller, *arguments)
 

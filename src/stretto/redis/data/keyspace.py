@@ -227,23 +227,23 @@ class Database:
 
     def expire_at(self, key: bytes, time_ms: int | None) -> None:
         """Let a key expire at this time; None: never. This does not look whether the key is there."""
-        former = self._expiries.get(key)
-        if former != time_ms:
-            self.record((self._set_expiry, key, former))
+        previous = self._expiries.get(key)
+        if previous != time_ms:
+            self.record((self._set_expiry, key, previous))
             self._set_expiry(key, time_ms)
 
     def _set_expiry(self, key: bytes, time_ms: int | None) -> None:
-        former = self._expiries.pop(key, None)
-        if former is not None:
-            self._due.remove(_due(former, key))
+        previous = self._expiries.pop(key, None)
+        if previous is not None:
+            self._due.remove(_due(previous, key))
         if time_ms is not None:
             self._expiries[key] = time_ms
             self._due.add(_due(time_ms, key))
             self.next_due_ms = min(self.next_due_ms, time_ms)
             self.space.next_due_ms = min(self.space.next_due_ms, time_ms)
 
-    def remove_expired(self, most: int) -> int:
-        """Remove up to `most` keys that have expired, the oldest first. Returns how many."""
+    def remove_expired(self, max_count: int) -> int:
+        """Remove up to `max_count` keys that have expired, the oldest first. Returns how many."""
         now_ms = self.space.now_ms
         if self.next_due_ms > now_ms:
             return 0
@@ -253,7 +253,7 @@ class Database:
             if time_ms > now_ms:
                 self.next_due_ms = time_ms
                 break
-            if len(found) == most:
+            if len(found) == max_count:
                 break
             found.append(due[_TIME_BYTES:])
         else:

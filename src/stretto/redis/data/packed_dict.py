@@ -73,11 +73,11 @@ class PackedDict(MutableMapping[bytes, bytes]):
     def exchange(self, name: bytes, value: bytes) -> bytes | None:
         """Set the value of a name, and return the one that it had."""
         chunk_index, texts, index, is_there = self._find(name)
-        former = texts[index + 1] if is_there else None
+        previous = texts[index + 1] if is_there else None
         texts[index : index + 2 * is_there] = name, value
         self._keep(chunk_index, texts)
         self._count += not is_there
-        return former
+        return previous
 
     def __delitem__(self, name: bytes) -> None:
         chunk_index, texts, index, is_there = self._find(name)

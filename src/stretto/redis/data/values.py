@@ -95,9 +95,9 @@ class Table(Generic[V]):
     def put(self, name: bytes, value: V) -> bool:
         """Set a value. Returns whether the name is new."""
         items = self.items
-        former = items.get(name, _MISSING)
-        if former is not _MISSING:
-            self._record((setitem, items, name, former))
+        previous = items.get(name, _MISSING)
+        if previous is not _MISSING:
+            self._record((setitem, items, name, previous))
             items[name] = value
             return False
         self._record((self._drop, name))
@@ -106,10 +106,10 @@ class Table(Generic[V]):
 
     def remove(self, name: bytes) -> bool:
         """Remove a name. Returns whether it was there."""
-        former = self.items.get(name, _MISSING)
-        if former is _MISSING:
+        previous = self.items.get(name, _MISSING)
+        if previous is _MISSING:
             return False
-        self._record((self._add, name, former))
+        self._record((self._add, name, previous))
         self._drop(name)
         return True
 
@@ -190,7 +190,7 @@ class PackedTable(Table[V]):
     __slots__ = ("_kept",)
 
     _unpack: Callable[[bytes], dict[bytes, V]]
-    _most_packed_bytes = _MAX_PACKED_BYTES
+    _max_packed_bytes = _MAX_PACKED_BYTES
 
     def __init__(self, record: Record) -> None:
         self._kept: MutableMapping[bytes, V] | bytes = _NO_ITEMS
@@ -213,12 +213,12 @@ class PackedTable(Table[V]):
 
     @items.setter
     def items(self, items: MutableMapping[bytes, V]) -> None:
-        self._store(dict(sorted(items.items())) if len(items) <= self._most_packed_bytes else items)
+        self._store(dict(sorted(items.items())) if len(items) <= self._max_packed_bytes else items)
 
     def _store(self, items: MutableMapping[bytes, V]) -> None:
         """Keep these items. They are in the order of their names, unless they are too many to be packed."""
-        most = self._most_packed_bytes
-        if len(items) <= most and len(packed := _pack(items)) <= most:
+        max_bytes = self._max_packed_bytes
+        if len(items) <= max_bytes and len(packed := _pack(items)) <= max_bytes:
             self._kept = packed
         else:
             self._kept = self._spread(items)
@@ -234,7 +234,7 @@ class PackedTable(Table[V]):
 
     def load_packed(self, packed: bytes) -> None:
         """Begin with what `packed` has returned, without undo."""
-        if len(packed) > self._most_packed_bytes:
+        if len(packed) > self._max_packed_bytes:
             self.load(self._unpack(packed).items())
         else:
             self._keep(packed)
@@ -244,10 +244,10 @@ class PackedTable(Table[V]):
         if not isinstance(self._kept, bytes):
             return super().put(name, value)
         items = self.items
-        former = items.get(name, _MISSING)
+        previous = items.get(name, _MISSING)
         items[name] = value
-        self._change(items, name, former)
-        return former is _MISSING
+        self._change(items, name, previous)
+        return previous is _MISSING
 
     def remove(self, name: bytes) -> bool:
         """Remove a name. Returns whether it was there."""
@@ -259,14 +259,14 @@ class PackedTable(Table[V]):
         self._change(items, name, items.pop(name))
         return True
 
-    def _change(self, items: MutableMapping[bytes, V], name: bytes, former: V) -> None:
+    def _change(self, items: MutableMapping[bytes, V], name: bytes, previous: V) -> None:
         """Store the changed items of a packed table. The undo step holds all old items only if the table is no longer packed."""
         packed = self._kept
-        if former is _MISSING:
+        if previous is _MISSING:
             self.items = items
         else:
             self._store(items)  # no name is new, so they are in order
-        self._record((self._set, name, former) if isinstance(self._kept, bytes) else (self._keep, packed))
+        self._record((self._set, name, previous) if isinstance(self._kept, bytes) else (self._keep, packed))
 
     def _set(self, name: bytes, value: V) -> None:
         """Undo a change of packed items."""
@@ -313,11 +313,11 @@ class Hash(PackedTable[bytes]):
         kept = self._kept
         if type(kept) is not PackedDict:
             return super().put(name, value)
-        former = kept.exchange(name, value)
-        self._record((self._drop, name) if former is None else (setitem, kept, name, former))
-        if former is None and self._index is not None:
+        previous = kept.exchange(name, value)
+        self._record((self._drop, name) if previous is None else (setitem, kept, name, previous))
+        if previous is None and self._index is not None:
             self._index.add(name)
-        return former is None
+        return previous is None
 
     def put_all(self, pairs: Iterable[tuple[bytes, bytes]]) -> int:
         """Set several values. Returns how many names are new. A packed hash is repacked only once."""
@@ -348,7 +348,7 @@ class SortedSet(PackedTable[float]):
     __slots__ = ("_order",)
 
     _unpack = msgspec.msgpack.Decoder(dict[bytes, float]).decode
-    _most_packed_bytes = 3_072  # a member that is not packed takes 200 bytes, since it is in the order, too
+    _max_packed_bytes = 3_072  # a member that is not packed takes 200 bytes, since it is in the order, too
 
     def __init__(self, record: Record) -> None:
         super().__init__(record)
@@ -392,8 +392,8 @@ class SortedSet(PackedTable[float]):
         self.order.remove((self.items[name], name))
         super()._drop(name)
 
-    def _change(self, items: MutableMapping[bytes, float], name: bytes, former: float) -> None:
-        super()._change(items, name, former)
+    def _change(self, items: MutableMapping[bytes, float], name: bytes, previous: float) -> None:
+        super()._change(items, name, previous)
         if isinstance(self._kept, dict):
             self._order = self._ordered()
 

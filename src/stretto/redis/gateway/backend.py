@@ -35,7 +35,7 @@ _SILENT_SECONDS = 5
 
 logger = logging.getLogger("stretto.redis")
 
-_FAILURE = b"\xc1"
+_ERROR_PREFIX = b"\xc1"
 """First byte of an encoded error. MessagePack never uses 0xc1, so no successful result starts with it."""
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -118,15 +118,15 @@ class Backend:
         """Pass an outcome to its callback. A call that the replicas refused, as those of another version do, yields an error."""
         self._calls -= 1
         self._silent_seconds = 0
-        if isinstance(outcome, bytes) and outcome[:1] == _FAILURE:
+        if isinstance(outcome, bytes) and outcome[:1] == _ERROR_PREFIX:
             outcome = _codec.failure(outcome)
         elif isinstance(outcome, ClusterReset):
-            self._recreate()
+            self._handle_reset()
         if not reads:  # replicas with full disks still serve queries
             self.liveness.note(size)
         done(outcome)
 
-    def _recreate(self) -> None:
+    def _handle_reset(self) -> None:
         """The cluster was re-created, so its events have new numbers."""
         self.events.close()
         self._on_reset()
@@ -134,7 +134,7 @@ class Backend:
     def _subscribe(self, begun: Callable[[], None], take: Callable[[list[Event]], bool], fail: Callable[[StrettoError], None]) -> Feed:
         def end(error: StrettoError) -> None:
             if isinstance(error, ClusterReset):
-                self._recreate()
+                self._handle_reset()
             else:
                 fail(error)
 

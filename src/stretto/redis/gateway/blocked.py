@@ -174,7 +174,7 @@ class Waiting:
             return []
         if "write" not in entry.flags and entry.group != "scripting":
             return []
-        kinds, most = ((entry.group,), len(command) - 2) if entry.group in _KINDS else (_KINDS, 1)
+        kinds, max_count = ((entry.group,), len(command) - 2) if entry.group in _KINDS else (_KINDS, 1)
         queues = [
             queue
             for key in named_keys(entry, command)
@@ -182,7 +182,7 @@ class Waiting:
             for name, queue in self._queues_by_key.get((database, key, kind), {}).items()
             if not isinstance(name, Waiter) or entry.name == b"XADD"  # who reads a stream for no group takes nothing from later ones
         ]
-        return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
+        return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), max_count)))
 
     def try_first(self, wait_key: WaitKey, queue: Queue) -> None:
         """Retry the first waiter of this queue. None overtakes a waiter whose batch is outstanding, since that may have to be repeated."""

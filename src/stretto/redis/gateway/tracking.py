@@ -89,6 +89,6 @@ def keys_read(commands: Sequence[Command]) -> list[bytes]:
     found: dict[bytes, None] = {}
     for command in commands:
         entry = COMMANDS.get(command[0].upper())
-        if entry is not None and ("readonly" in entry.flags or entry.group == "scripting") and entry.least < len(command):
+        if entry is not None and ("readonly" in entry.flags or entry.group == "scripting") and entry.min_args < len(command):
             found.update(dict.fromkeys(named_keys(entry, command)))
     return list(found)

@@ -12,13 +12,13 @@ def number_text(value: float) -> bytes:
     return repr(value).encode()
 
 
-def formerly(reply: Reply) -> Reply:
+def with_legacy_numbers(reply: Reply) -> Reply:
     """Format the numbers in a reply as version 1 does."""
     kind = type(reply)
     if kind is float:
         return Decimal(number_text(reply))
     if kind is dict:
-        return {formerly(key): formerly(value) for key, value in reply.items()}
+        return {with_legacy_numbers(key): with_legacy_numbers(value) for key, value in reply.items()}
     if kind in (list, tuple, Distinct, Scored, Streams) and not isinstance(reply, NoList):
-        return kind(formerly(part) for part in reply)
+        return kind(with_legacy_numbers(part) for part in reply)
     return reply

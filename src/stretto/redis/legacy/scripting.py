@@ -31,7 +31,7 @@ _STOP = b"debug.sethook(function() error() end, '', 1)"
 """Lets each further instruction fail, so that no `pcall` helps."""
 _STEP = 10_000
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
-_LEAST, _MOST = -(1 << 63), (1 << 63) - 1
+_MIN_INTEGER, _MAX_INTEGER = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
 
 
@@ -200,7 +200,7 @@ def _from_lua(value: Any, depth: int = 0) -> Reply:
     if value is None or value is False or isinstance(value, bytes):
         return value or (value if isinstance(value, bytes) else None)
     if isinstance(value, int | float):
-        return max(_LEAST, min(_MOST, int(value))) if abs(value) < float("inf") else _LEAST
+        return max(_MIN_INTEGER, min(_MAX_INTEGER, int(value))) if abs(value) < float("inf") else _MIN_INTEGER
     if not _is_table(value):
         return None
     if depth > _DEEPEST:

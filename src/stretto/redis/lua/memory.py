@@ -20,7 +20,7 @@ KEPT_BYTES: Final = 3 << 20
 
 It is small because Lua hashes only 32 bytes of a string, and compares a new one with all the garbage that has the same hash.
 """
-_FORMER_KEPT_BYTES = 16 << 20
+_LEGACY_KEPT_BYTES = 16 << 20
 """The same before version 5."""
 _USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
 """The memory at which Lua collects garbage again, in percent of what the last collection has left."""
@@ -39,7 +39,7 @@ class Memory:
         self.max_bytes = self._kept_bytes() if is_kept else MAX_BYTES
 
     def _kept_bytes(self) -> int:
-        return _FORMER_KEPT_BYTES
+        return _LEGACY_KEPT_BYTES
 
     def begin(self) -> None:
         """Take over the collector, once the sandbox is loaded."""
@@ -70,11 +70,11 @@ class SteadyMemory(Memory):
     def tidy(self) -> bool:
         if self._may_have_overflowed():
             return False
-        has_room = super().tidy()
+        has_space = super().tidy()
         if self._lua.get_memory_used() > min(2 * self._live_bytes, (self._live_bytes + self.max_bytes) // 2):
             self._collect()
         self._before_bytes = self._lua.get_memory_used()
-        return has_room
+        return has_space
 
     def _may_have_overflowed(self) -> bool:
         """Whether the last run took the memory of a stack overflow. Its error can get lost, and later scripts could then recurse deeper."""

@@ -174,7 +174,7 @@ def _run(rules: Rules, host: Host, kind: int, code: bytes, *arguments: Any, name
     """Run one of the functions that the sandbox returns. `name()`: what errors call the script."""
     if rules.lua_crash_guards:
         require_stack()
-    former_locale = use_locale(C_LOCALE if rules.lua_c_locale else KEEP)
+    previous_locale = use_locale(C_LOCALE if rules.lua_c_locale else KEEP)
     try:
         state = _kept.pop() if _kept else None
         if state is None or state.rules is not rules:
@@ -193,7 +193,7 @@ def _run(rules: Rules, host: Host, kind: int, code: bytes, *arguments: Any, name
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything
         raise CommandError("ERR the script takes too long; what it has changed remains") from None
     finally:
-        use_locale(former_locale)
+        use_locale(previous_locale)
     if status == b"ok":
         return result
     if status == b"memory" and rules.script_out_of_memory_rolls_back:

@@ -26,7 +26,7 @@ from stretto.redis.versions import Rules
 
 MAX_PARTS: Final = 4 << 20
 """The maximum number of parts that the reply of a script has."""
-_LEAST, _MOST = -(1 << 63), (1 << 63) - 1
+_MIN_INTEGER, _MAX_INTEGER = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
 
 
@@ -93,7 +93,7 @@ def from_lua(rules: Rules, value: Any, count: list[int], depth: int = 0) -> Repl
     if value is None or value is False or isinstance(value, bytes):
         return None if value is False else value
     if isinstance(value, int | float):
-        return int(value) if _LEAST <= value <= _MOST else _LEAST
+        return int(value) if _MIN_INTEGER <= value <= _MAX_INTEGER else _MIN_INTEGER
     if not _is_table(value):
         return None
     count[0] += 1
