@@ -10,7 +10,7 @@ HOUR_S = 3_600
 
 
 def failing_twice(answered):
-    errors = [RequestTimeout("no answer"), RequestTimeout("no answer")]
+    errors = [RequestTimeout("no reply"), RequestTimeout("no answer")]
 
     def renew():
         if errors:

@@ -124,7 +124,7 @@ def test_a_lock_is_lost_with_the_state_of_its_cluster(monkeypatch: pytest.Monkey
 
         def call(self, method: Any, *arguments: Any) -> tuple[int, int]:
             if method.__name__ == "renew_lock":
-                raise stretto.ClusterReset("the cluster was started anew")
+                raise stretto.ClusterReset("the cluster was re-created")
             return 5, 60_000
 
     monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 10_000)

@@ -76,7 +76,7 @@ def test_each_restore_has_its_own_randomness_which_its_replicas_share():
 
 def test_an_operation_of_that_name_is_not_called():
     assert begun_with_backup(Paintings).machine.service.done.value == 0
-    with pytest.raises(TypeError, match="Paintings calls something of its own 'restored'"):
+    with pytest.raises(TypeError, match="Paintings defines 'restored'"):
         stretto.combine(Tickets, Paintings)
 
 

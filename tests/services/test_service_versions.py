@@ -259,7 +259,7 @@ def test_a_service_without_later_versions_may_use_their_names():
         machine.execute(ServiceCodec(service).encode(min(service.__stretto_methods__), ["x"]), 1, 0)
         copy.restore(machine.snapshot())
         assert copy.snapshot() == machine.snapshot()
-    with pytest.raises(TypeError, match="Releases calls something of its own 'version', a name that all combined services share"):
+    with pytest.raises(TypeError, match="Releases defines 'version', a name that all combined services share"):
         combine(Releases, First)
 
 
@@ -323,7 +323,7 @@ def test_a_version_constant_is_refused_where_other_code_needs_the_active_version
     class Versioned(Labelled):
         version = 2
 
-    with pytest.raises(TypeError, match=r"Constant calls something of its own 'version'.*rename it"):
+    with pytest.raises(TypeError, match=r"Constant defines 'version'.*rename it"):
         combine(Constant, First)
     with pytest.raises(TypeError, match=r"Both.version = '1.0' hides version 2 of Versioned; rename the constant"):
 

@@ -71,7 +71,7 @@ def test_each_call_may_get_no_reply(fate: str) -> None:
                 world.perform(ask)
             elif fate != "never done":
                 late.append(ask)
-            return RequestTimeout("no answer")
+            return RequestTimeout("no reply")
 
         caller.act(unanswered)
         if fate == "done later":
@@ -154,7 +154,7 @@ def test_committed_transaction_is_not_reported_as_aborted() -> None:
 @pytest.mark.parametrize("key", ["\ud800", "a" * 501, b"a"])
 def test_invalid_key_is_refused(key: Any) -> None:
     draft = Draft(World().coordinator(1))
-    with pytest.raises(BadTransaction, match="is no key; a key is Unicode text of at most 500 characters"):
+    with pytest.raises(BadTransaction, match="is not a valid key; a key is Unicode text of at most 500 characters"):
         draft[key] = 1
     with pytest.raises(BadTransaction):
         list(draft._read([key]))

@@ -257,7 +257,7 @@ def test_a_commit_whose_record_was_lost_is_no_conflict(world, life, error):
         machine.restored(0)
         groups["second"].life = 2
         Store(connect(world)).repair()
-        return error("no answer")
+        return error("no reply")
 
     groups, machine = connect(world), world.groups["second"]._machine
     backup = machine.snapshot()
@@ -364,7 +364,7 @@ def test_a_key_of_a_subclass_of_str_is_its_text(world):
 
 
 def test_a_view_with_gaps_is_no_value(world):
-    with pytest.raises(BadTransaction, match="no plain data"):
+    with pytest.raises(BadTransaction, match="not plain data"):
         write(connect(world), a=memoryview(b"abcd")[::2])
 
 
@@ -372,7 +372,7 @@ def test_a_view_with_gaps_is_no_value(world):
 def test_an_unavailable_group_is_not_said_to_leave_the_outcome_open(world, method):
     groups, late = connect(world), RequestTimeout("no quorum; the operation may have happened")
     groups["first"].perform = lambda ask: late if ask.method.__name__ == method else world.perform(ask)
-    with pytest.raises(GroupUnavailable, match=r"'first' did not answer \(\w+\)$") as raised, Store(groups).transaction() as items:
+    with pytest.raises(GroupUnavailable, match=r"'first' did not reply \(\w+\)$") as raised, Store(groups).transaction() as items:
         items["m"] = items["n"] = items["a"] + 1
     assert raised.value.__cause__ is late
 

@@ -36,7 +36,7 @@ class Program:
             return ClusterReset("it was not sent")
         if self.known[ask.group] not in (0, cluster_tag) or sent_in[ask.group] not in (0, cluster_tag):
             self.known[ask.group] = cluster_tag if self.known[ask.group] == cluster_tag else 0
-            return ClusterReset("the cluster was started anew")
+            return ClusterReset("the cluster was re-created")
         self.known[ask.group] = cluster_tag
         if ask.method.__name__ == "freeze_items":
             self._world.forgive_what_is_reported()
@@ -73,7 +73,7 @@ class Task(Client):
         self.act(lambda ask: self._program.perform(ask, self._sent_in))
 
     def time_out(self):
-        self.act(lambda ask: [self._program.perform(ask, self._sent_in), RequestTimeout("no answer")][1])
+        self.act(lambda ask: [self._program.perform(ask, self._sent_in), RequestTimeout("no reply")][1])
 
     def until(self, method):
         while not self.calls or self.calls[0][1].method.__name__ != method:
@@ -593,7 +593,7 @@ def test_a_slow_commit_succeeds_only_if_a_group_that_it_has_only_read_has_kept_i
 def without_groups(program, *silent):
     """Let the program's calls to these groups time out."""
     perform = program.perform
-    program.perform = lambda ask, sent_in: RequestTimeout("no answer") if ask.group in silent else perform(ask, sent_in)
+    program.perform = lambda ask, sent_in: RequestTimeout("no reply") if ask.group in silent else perform(ask, sent_in)
 
 
 @pytest.mark.parametrize("used", ["a", "t"], ids=["never called", "called before"])

@@ -235,7 +235,7 @@ def test_an_earlier_client_that_repairs_is_fenced_off(groups):
         replies = [groups.perform(ask) for ask in step]
     groups.repair()
     groups.shift("b", "first")
-    with pytest.raises(GroupReset, match="ended halfway: another client has begun to mend"):
+    with pytest.raises(GroupReset, match="stopped halfway: another client has started a repair"):
         groups.take(slow, replies=[groups.perform(ask) for ask in step])
     assert groups.read("b") == [1]
 
@@ -265,7 +265,7 @@ def test_an_empty_group_stands_in_for_a_retired_one_that_a_restored_map_names(gr
     groups.repair()
     groups.write(t=2)
     groups.lose("first", backup)
-    with pytest.raises(ConfigurationError, match="begin an empty one"):
+    with pytest.raises(ConfigurationError, match="create an empty one"):
         groups.take(Coordinator(("first", "second"), None, Random(0)).repair())
     groups.lose("third")
     assert "third" not in {part.group for part in groups.take(groups.client().repair()).ranges}
@@ -358,7 +358,7 @@ def test_the_keys_of_a_group_that_a_repair_left_out_are_not_dropped_by_the_next(
     with pytest.raises(StrettoError, match="nothing was changed, because no group owns some keys"):
         groups.take(forgetful.repair())
     groups.take(forgetful.repair(lost=True))
-    with pytest.raises(GroupReset, match="the last mending has left out the group 'third'"):
+    with pytest.raises(GroupReset, match="the last repair has left out the group 'third'"):
         groups.read("t")
     with pytest.raises(StrettoError, match="has left out the group 'third', and 'first' has its keys"):
         groups.repair()
@@ -409,7 +409,7 @@ def test_a_client_that_was_connected_before_the_restore_repairs_at_once(groups, 
     def perform(ask):
         if ask.group in previous and not ask.method.__stretto_mark__.is_query:
             previous.remove(ask.group)
-            return ClusterReset("the cluster was started anew")
+            return ClusterReset("the cluster was re-created")
         return World.perform(groups, ask)
 
     previous = set(groups.groups)
@@ -565,7 +565,7 @@ def test_repair_does_not_choose_between_two_running_groups_that_own_a_key(groups
     with monkeypatch.context() as earlier:
         earlier.setattr("stretto.transactions.coordinator._holdings", lambda group: iter(()))
         groups.write(b=7)
-    with pytest.raises(StrettoError, match=r"spread anew beside .* its keys from 'b' on too; nothing was changed"):
+    with pytest.raises(StrettoError, match=r"re-created without .* its keys from 'b' on too; nothing was changed"):
         groups.repair()
     groups.lose("second", groups.backup("second"))
     groups.repair()

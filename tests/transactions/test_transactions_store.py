@@ -133,7 +133,7 @@ def test_invalid_writes_are_refused(groups: Groups) -> None:
     with Store(groups) as store:
         with store.transaction() as items:
             for key, value, reason in (
-                ("a", object(), "the value of 'a' is no plain data"),
+                ("a", object(), "the value of 'a' is not plain data"),
                 ("a", bytes(40_000), "the value of 'a' has 40,003 bytes; at most 32,768 are possible"),
                 ("a" * 501, 1, "a key is Unicode text of at most 500 characters"),
             ):
@@ -150,10 +150,10 @@ def test_groups_that_are_wrong_or_gone(groups: Groups, configurations: dict[str,
         Store({})
     with pytest.raises(ConfigurationError, match="empty name"), Store({"north": groups["north"], "": groups["south"]}) as store:
         store.move("m", None, "north")
-    with pytest.raises(ConfigurationError, match="3 groups have 2 splits"):
+    with pytest.raises(ConfigurationError, match="3 groups need 2 splits"):
         Store(groups, ["b"])
     with Store(groups, ["b", "c"]) as store:
-        with pytest.raises(ConfigurationError, match="'east' is no group of this store; there are north, south, west"):
+        with pytest.raises(ConfigurationError, match="'east' is not a group of this store; choose one of north, south, west"):
             store.move("", None, "east")
         assert store.places().ranges == (("", "north"), ("b", "south"), ("c", "west"))
         with Store({"north": groups["north"]}) as part, part.transaction() as items:
@@ -164,7 +164,7 @@ def test_groups_that_are_wrong_or_gone(groups: Groups, configurations: dict[str,
     with (
         stretto.connect(nobody, request_timeout_ms=200) as gone,
         Store({**groups, "west": gone}) as store,
-        pytest.raises(GroupUnavailable, match="the group 'west' did not answer"),
+        pytest.raises(GroupUnavailable, match="the group 'west' did not reply"),
         store.transaction() as items,
     ):
         items["a"] = items["aa"] = items["c"] = 1

@@ -33,7 +33,7 @@ def run(seed: int, service: type = TransactionalStore) -> tuple[World, Anomaly |
             world.perform(ask)
         elif fate < 0.8:
             late.append(ask)
-        return RequestTimeout("no answer")
+        return RequestTimeout("no reply")
 
     for process in range(12):
         if random.random() < 0.2:

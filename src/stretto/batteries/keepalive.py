@@ -87,7 +87,7 @@ def grantor(cluster: C, origin: Origin) -> C:
     if origin.pid != os.getpid():
         raise ClusterClosed("this lease belongs to the parent process, so a forked child cannot renew or end it")
     if cluster.life != origin.cluster_tag:
-        raise ClusterReset("the cluster was started anew since it granted this lease")
+        raise ClusterReset("the cluster was re-created after it granted this lease")
     return cast(C, cluster.in_life(origin.cluster_tag)) if isinstance(cluster, Cluster) else cluster
 
 

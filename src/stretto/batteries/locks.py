@@ -274,7 +274,7 @@ def hold(
 def _check_end(name: str, was_recreated: bool, ended_early: bool) -> None:
     """Raise LockLost if giving the lock back has shown that its holder has counted on a lease that was gone."""
     if was_recreated:
-        raise LockLost(f"the cluster was started anew since it granted the lock {name!r}, so somebody else may hold it")
+        raise LockLost(f"the cluster was re-created after it granted the lock {name!r}, so somebody else may hold it")
     if ended_early:
         raise LockLost(f"the lease of the lock {name!r} was released or has ended early, so somebody else may hold it")
 

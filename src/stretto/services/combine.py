@@ -167,9 +167,9 @@ def _warn_of_overrides(services: tuple[type[Service], ...]) -> None:
 
 def _refuse_own(service: type[Service], names: set[str]) -> None:
     if names:
-        raise TypeError(f"{service.__name__} calls something of its own {min(names)!r}, a name that all combined services share; rename it")
+        raise TypeError(f"{service.__name__} defines {min(names)!r}, a name that all combined services share; rename it")
 
 
 def _refuse_common(names: set[str]) -> None:
     if names:
-        raise TypeError(f"several of these services have {min(names)!r}; they cannot be combined unless one calls it otherwise")
+        raise TypeError(f"several of these services have {min(names)!r}; rename it in all but one to combine them")

@@ -156,7 +156,7 @@ def methods_of(service_class: type) -> dict[str, Method]:
             elif name in methods:
                 raise TypeError(f"{base.__name__}.{name} replaces a {methods[name].where}; mark it @operation or @query too")
             elif isinstance(member, cached_property) or hasattr(member.fget if isinstance(member, property) else member, "cache_clear"):
-                reason = "undo and checkpoints miss a cache, so replicas answer differently if it depends on the state"
+                reason = "undo and checkpoints miss a cache, so replicas return different results if it depends on the state"
                 warnings.warn(f"{base.__name__}.{name} is cached; {reason}", stacklevel=1)
     for name, before in getattr(previous_of(service_class), "__stretto_methods__", {}).items():
         if name in methods:

@@ -100,7 +100,7 @@ class Coordinator:
         if not self._groups:
             raise ConfigurationError("a store has no groups; it needs at least one")
         if splits is not None and (len(splits) != len(self._groups) - 1 or list(splits) != sorted({*splits} - {""})):
-            raise ConfigurationError(f"{len(self._groups)} groups have {len(self._groups) - 1} splits between them, in ascending order")
+            raise ConfigurationError(f"{len(self._groups)} groups need {len(self._groups) - 1} splits, in ascending order")
 
     def read(self, keys: Iterable[str]) -> Steps[tuple[dict[str, Seen], bool]]:
         """Read keys. Returns also whether all of them were read at one instant."""
@@ -174,7 +174,7 @@ class Coordinator:
     def move(self, start: str, stop: str | None, target: str) -> Steps[None]:
         """Give the keys from `start` on and before `stop` (None: all that follow) to the group `target`, chunk by chunk."""
         if target not in self._groups:
-            raise ConfigurationError(f"{target!r} is no group of this store; there are {', '.join(self._groups)}")
+            raise ConfigurationError(f"{target!r} is not a group of this store; choose one of {', '.join(self._groups)}")
         if stop is not None and start > stop:
             raise ConfigurationError(f"the start {start!r} is after {stop!r}; a stop of None takes all keys that follow")
         checked: list[str] = []
@@ -270,7 +270,7 @@ class Coordinator:
         if "" in self._groups:  # as the source of a move, that name stands for no group
             raise ConfigurationError("a group has an empty name; give each group a name")
         if self._cluster_tag(self._groups[0]) != cluster_tag:
-            raise reset("the group with the map has begun again")
+            raise reset("the group with the map was re-created")
         move: Move = yield from call(self._groups[0], Directory.begin_move, *arguments, cluster_tag=cluster_tag)
         return move
 
@@ -330,7 +330,8 @@ class Coordinator:
         """Try to commit once. Returns None on success; else the group that refused, with the reason: then nothing has happened, or will.
 
         Any group may decide. The group with the most writes does, unless another group's clock is far behind: the deadline that the late
-        group sets would have passed already for a deciding group that is ahead. `cluster_tags`: the cluster tags for which the parts were made.
+        group sets would have passed already for a deciding group that is ahead.
+        `cluster_tags`: the tags for which the parts were made.
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
@@ -366,7 +367,7 @@ class Coordinator:
             [happened] = yield [Ask(decides, Participant.settle_transaction, (transaction, until_ns, True))]
             may_have_lost_record = isinstance(reply, ClusterReset) or cluster_tag not in (0, self._cluster_tag(decides))
             if happened is False and not may_have_lost_record:
-                return decides, Conflict("the transaction was given up, since the group that decides did not answer")
+                return decides, Conflict("the transaction was aborted, since its deciding group did not reply")
             reply = (None, None) if happened is True else reply
         if isinstance(reply, OutcomeUnknown):
             yield from self._refresh_map(decides)
@@ -397,7 +398,7 @@ class Coordinator:
         replies = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in cluster_tags]
         for (group, cluster_tag), error in zip(cluster_tags.items(), replies, strict=True):
             if error is not None or self._cluster_tag(group) != cluster_tag:
-                reason = error or "it has begun again"
+                reason = error or "it was re-created"
                 raise OutcomeUnknown(f"the transaction is committed, but the group {group!r} has not confirmed its part: {reason}")
 
     def _finish(self, transaction: str, groups: Iterable[str], decides: str) -> Steps[None]:
@@ -422,7 +423,7 @@ class Coordinator:
         if not isinstance(obstacle, Holder | NotHere):
             raise obstacle
         if waiting.is_over:
-            raise GroupUnavailable(f"what is needed in the group {group!r} stayed locked or away")
+            raise GroupUnavailable(f"timed out waiting for locked or moving keys in the group {group!r}; try again")
         yield waiting.pause()
         with suppress(NotPermitted):  # a client that may only read waits for the others
             yield from self._help(group, obstacle, waiting)
@@ -448,7 +449,7 @@ class Coordinator:
             if gives_up:
                 waiting.pauses = 0  # that was progress; many dead clients must not exhaust the retries
 
-    # Groups that have begun again, and do not know it
+    # Groups that were re-created, and do not know it
 
     def _learn_tag(self, group: str) -> Steps[int]:
         """Learn a group's cluster tag, which any call reveals. From then on, a call that meets another tag fails."""
@@ -466,7 +467,7 @@ class Coordinator:
         if holdings is not None:
             check_open(holdings.is_restored, is_frozen=False)
             if not holdings.last_move:
-                raise reset(f"the group {group!r} has begun again empty, and has lost its part in a transaction")
+                raise reset(f"the group {group!r} was re-created empty, and has lost its part in a transaction")
         return cluster_tag
 
     def _read_again(self, reads: Mapping[str, Seen]) -> Steps[None]:
@@ -538,7 +539,7 @@ class Coordinator:
             for group in unnamed if repaired_at else ():
                 holdings = yield from call(group, Participant.read_holdings)
                 if holdings.owned and holdings.last_move < repaired_at:
-                    raise reset(f"the last mending has left out the group {group!r}, which has keys")
+                    raise reset(f"the last repair has left out the group {group!r}, which has keys")
 
     def _check_map_not_behind(self, groups: Iterable[str]) -> Steps[None]:
         """Raise GroupReset if one of these groups was restored, or has taken part in a move that the map has not counted.
@@ -552,7 +553,7 @@ class Coordinator:
                 with suppress(NotActive):
                     if group != self._groups[0] and (yield from call(group, Directory.inspect_places))[0].ranges:
                         raise ConfigurationError(
-                            f"the group {group!r} has the map of a store: name it first, or, to add it to another store, begin it empty"
+                            f"the group {group!r} has the map of a store: name it first, or, to add it to another store, re-create it empty"
                         )
                     yield from call(self._groups[0], Directory.read_places)  # raises during a repair, which opens the map last
                     _, moves_begun = yield from call(self._groups[0], Directory.inspect_places)
@@ -580,7 +581,7 @@ def _check_owns(group: str, holdings: Holdings, places: Places) -> None:
     """Raise GroupReset if a group was restored, or lacks keys that the map gives it."""
     check_open(holdings.is_restored, is_frozen=False)
     if not all(holdings.owns_all(*span) for span in _ranges_of(group, places)):
-        raise reset(f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here")
+        raise reset(f"the group {group!r} lacks keys that the map gives it: it was re-created, or its name stands for another group here")
 
 
 def _range_index(places: Places, key: str) -> int:

@@ -38,9 +38,7 @@ _AS_OF = {
     "move": "as of the move that took them from there",
     "empty": "empty, since no group had them",
 }
-_SUPERSEDED = (
-    "another client has begun to mend the store, or a group has begun again. Let the other mending finish; if there is none, mend again"
-)
+_SUPERSEDED = "another client has started a repair, or a group was re-created. Let the other repair finish; if there is none, repair again"
 _SKIPPED = range(1_024, 4_096)
 """How many generations are skipped if no group remembers the last one."""
 _SKIPPED_BELOW = 1 << 22
@@ -101,7 +99,7 @@ def repair(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_s
     by_hash = _is_by_hash(places, found, by_hash, has_splits)
     generation, places = yield from call(first, Directory.freeze_places, min_generation)
     if added := sorted(_named_by(places) - {"", *groups}):  # any time may have passed since the inspection
-        raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: mend again with it")
+        raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: repair again with it")
     by_hash = places.by_hash if places.ranges else by_hash
     holdings: dict[str, Holdings] = {}
     try:
@@ -122,10 +120,10 @@ def repair(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_s
 
 def _ended_halfway(error: GroupReset | GroupUnavailable, ranges: Iterable[MendedRange]) -> StrettoError:
     """The error that ends a repair. It names the ranges that lose writes, since a group that has been opened forgets its restore."""
-    reason = _SUPERSEDED if isinstance(error, GroupReset) else f"{error}. Mend again"
+    reason = _SUPERSEDED if isinstance(error, GroupReset) else f"{error}. Repair again"
     changed = "; ".join(str(part) for part in _joined(ranges) if part.as_of != "now")
-    warning = f". The next mending may report these as unchanged: {changed}" if changed else ""
-    return type(error)(f"this mending has ended halfway: {reason}{warning}")
+    warning = f". The next repair may report these as unchanged: {changed}" if changed else ""
+    return type(error)(f"this repair stopped halfway: {reason}{warning}")
 
 
 def _reassign(
@@ -160,7 +158,7 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
         found[group] = holdings
         maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
-        raise ConfigurationError(f"{unknown_group(unknown[0])}: name it too. If it was retired and is gone, begin an empty one for it")
+        raise ConfigurationError(f"{unknown_group(unknown[0])}: name it too. If it was retired and is gone, create an empty one for it")
     yield from _check_one_owner(found)
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])
@@ -184,7 +182,7 @@ def _inspect_between_moves(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdi
         if moves == previous or not _unowned(_plan(found, places, groups[0])):
             return found, places
         previous = moves
-    raise StrettoError("nothing was changed, because ranges keep moving: mend the store when the moves have ended")
+    raise StrettoError("nothing was changed, because ranges keep moving: repair the store when the moves have ended")
 
 
 def _next_generation(holdings: Collection[Holdings], random: Random) -> int:
@@ -202,7 +200,7 @@ def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: 
     for start, owner in places.ranges:
         having = [group for group, held in current.items() if held.owns(start)]
         if having and owner in current.keys() - having:
-            raise ConfigurationError(f"what is named {having[0]!r} here is the group {owner!r} of the store; nothing was changed")
+            raise ConfigurationError(f"the cluster named {having[0]!r} here is the group {owner!r} of the store; nothing was changed")
 
 
 def _check_one_owner(holdings: Mapping[str, Holdings]) -> Steps[None]:
@@ -216,10 +214,10 @@ def _check_one_owner(holdings: Mapping[str, Holdings]) -> Steps[None]:
             if (old_now.last_move, new_now.last_move) != (old.last_move, new.last_move):
                 continue  # the keys have moved between the two looks
             is_repaired = new.last_move >= first_number(old.generation + 1)
-            cause = "an earlier mending has left out" if is_repaired else "the store was spread anew beside"
+            cause = "an earlier repair has left out" if is_repaired else "the store was re-created without"
             raise StrettoError(
                 f"{cause} the group {left_out!r}, and {other!r} has its keys from {min(common)!r} on too; nothing"
-                " was changed. Back up the group whose values of these keys are to go, let it begin again with that backup, and mend again"
+                " was changed. Back up the group whose values of them should be discarded, restore it from that backup, and repair again"
             )
 
 

@@ -20,7 +20,7 @@ class GroupUnavailable(StrettoError):
 
 def unavailable(group: str, error: OutcomeUnknown) -> GroupUnavailable:
     """The error for a call without a reply. It omits that call's text, whose "may have happened" does not hold for the transaction."""
-    return GroupUnavailable(f"the group {group!r} did not answer ({type(error).__name__})")
+    return GroupUnavailable(f"the group {group!r} did not reply ({type(error).__name__})")
 
 
 class Groups(dict[str, T]):

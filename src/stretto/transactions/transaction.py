@@ -44,7 +44,7 @@ class Draft:
             fill_dataclasses(value)
             encoded = encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError, BufferError) as error:
-            raise BadTransaction(f"the value of {key!r} is no plain data: {error}") from None
+            raise BadTransaction(f"the value of {key!r} is not plain data: {error}") from None
         if len(encoded) > MAX_VALUE_BYTES:
             raise BadTransaction(f"the value of {key!r} has {len(encoded):,} bytes; at most {MAX_VALUE_BYTES:,} are possible")
         self._writes[key] = encoded
@@ -58,7 +58,7 @@ class Draft:
         if self._is_over:
             raise BadTransaction("the transaction is over; begin another one")
         if not isinstance(key, str) or len(key) > LONGEST_KEY or key.encode(errors="ignore").decode() != key:
-            raise BadTransaction(f"{key!r:.60} is no key; a key is Unicode text of at most {LONGEST_KEY} characters")
+            raise BadTransaction(f"{key!r:.60} is not a valid key; a key is Unicode text of at most {LONGEST_KEY} characters")
 
     def _read(self, keys: Iterable[str]) -> Steps[None]:
         """Read the keys that the transaction does not know yet."""

@@ -49,7 +49,7 @@ def test_all_connections_end_with_the_state_of_the_cluster() -> None:
         clients[0][0].data_received(b"GET key\r\n")
         while not calls:
             await asyncio.sleep(0)
-        calls[0](ClusterReset("the cluster was started anew"))
+        calls[0](ClusterReset("the cluster was re-created"))
         return [transport.is_open for _, transport in clients]
 
     assert asyncio.run(scenario()) == [False, False]
@@ -79,7 +79,7 @@ def test_a_publish_that_waited_for_the_previous_cluster_keeps_no_message_from_ne
         await connect(b"SUBSCRIBE news\r\n", 98, News(98, False, False, [], []))
         gateway.shared.registry.clients[1].data_received(b"PING\r\n")
         await connect(b"PUBLISH news old\r\n", [Answer(1, 0, 99, b":0\r\n")])
-        calls.pop()(ClusterReset("the cluster was started anew"))
+        calls.pop()(ClusterReset("the cluster was re-created"))
         await settle()
         reader = await connect(b"SUBSCRIBE news\r\n", 0, News(0, False, False, [], []))
         gateway.backend.events.note(1)

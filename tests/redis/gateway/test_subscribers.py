@@ -101,7 +101,7 @@ def test_a_read_waits_for_a_subscription_however_that_ends(end):
         if end == "gone":
             subscriber.connection_lost(None)
         else:
-            gateway.calls.pop()[1](StrettoError("no answer"))
+            gateway.calls.pop()[1](StrettoError("no reply"))
         await gateway.settle()
         assert (reader._transport.written, bool(gateway.shared.subscriptions)) == (b":0\r\n", False)
 

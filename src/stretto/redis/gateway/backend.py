@@ -145,7 +145,7 @@ class Backend:
         """Call this once a second. It reports a silent cluster, and removes the expired keys that commands have left."""
         self._silent_seconds += self._calls > 0
         if self._silent_seconds and self._silent_seconds % _SILENT_SECONDS == 0:
-            logger.warning("the cluster has not answered for %d s; the commands of clients wait", self._silent_seconds)
+            logger.warning("the cluster has not replied for %d s; client commands are waiting", self._silent_seconds)
         if not self._outstanding_ticks:
             self._send_tick()
 

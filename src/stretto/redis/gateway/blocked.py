@@ -256,7 +256,7 @@ class Waiter:
     def _try(self, woken_at: WaitKey | None) -> None:
         client = self._client
         if client.has_gone:
-            client.drop("it has gone while it waited")
+            client.drop("the client disconnected while blocked")
             self._waiting.wake(self.wait_keys)  # it may have been woken in place of another
         elif self._backend.pause.holds(self.command):
             self.is_trying = False
@@ -319,7 +319,7 @@ class Waiter:
             self.end(answer.reply if answer.executed or self._last is None else self._last)
             self._pass_on(answer, woken_at)
         elif client.has_gone:
-            client.drop("it has gone while it waited")
+            client.drop("the client disconnected while blocked")
         else:
             self.command = answer.again or self.command
             if not self.wait_keys:

@@ -114,7 +114,7 @@ class Events:
         return True
 
     def _on_end(self, error: Exception) -> None:
-        logger.warning("no news from the cluster: %s", error)
+        logger.warning("cannot fetch events from the cluster: %s", error)
         self._stop()
         self._retry = asyncio.get_running_loop().call_later(_RETRY_SECONDS, self._begin_again)
 

@@ -73,7 +73,7 @@ class Outlet(asyncio.Protocol):
         """Close the connection unless more than these bytes have left it; else look again later."""
         read = self._written - self._transport.get_write_buffer_size()
         if read_before is not None and read <= read_before:
-            self.drop(f"has not read its answers for {UNREAD_SECONDS:g} s")
+            self.drop(f"has not read its replies for {UNREAD_SECONDS:g} s")
         else:
             self._close_unread = asyncio.get_running_loop().call_later(UNREAD_SECONDS, self._expect_reading, read)
 
@@ -126,7 +126,7 @@ class Outlet(asyncio.Protocol):
             return
         self._put(encode(reply, self.protocol))
         if self._transport.get_write_buffer_size() > UNREAD_MESSAGE_BYTES:
-            self.drop("it does not read the messages that it has asked for")
+            self.drop("the subscriber's output buffer is full")
 
     def skip(self, count: int) -> None:
         """Do not send the next replies."""

@@ -118,7 +118,7 @@ class Subscriptions:
         """Deliver messages. If some are missing, disconnect all subscribers."""
         if news.has_gap:
             for client in {client for table in self._tables.values() for there in table.values() for client in there}:
-                client.drop("it has missed messages: this gateway did not hear of them in time")
+                client.drop("it has missed messages: this gateway did not receive them in time")
         for number, channel, message in news.messages:
             for client, event, beginning in self._receivers(channel):
                 if number > event:

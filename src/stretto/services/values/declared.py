@@ -158,7 +158,7 @@ def check_replicable(declared: Any, where: str) -> None:
                     reason = "its encoding may differ on a replica that has restarted; use no omit_defaults"
                     warnings.warn(f"{part.cls.__name__}.{field.name} has a default that may be omitted, so {reason}", stacklevel=1)
         if isinstance(part, inspect.StructType) and _has_movable_fields(part):
-            reason = "a subclass's own fields would arrive in the places of these; use only one of the two options"
+            reason = "a subclass's own fields would be decoded as these; use only one of the two options"
             warnings.warn(f"{part.cls.__name__} is array_like and has kw_only fields, so {reason}", stacklevel=1)
 
 

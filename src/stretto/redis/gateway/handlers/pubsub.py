@@ -60,7 +60,7 @@ def _subscribe(client: Client, names: tuple[bytes, ...], kind: bytes) -> Reply:
     elif events.last is not None:
         begin(events.last)
     else:
-        client.drop("it cannot subscribe, since the cluster has not told its last event")
+        client.drop("it cannot subscribe, since the cluster has not reported its last event")
     return LATER
 
 
