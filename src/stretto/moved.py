@@ -66,6 +66,16 @@ MODULES = {
 FUNCTIONS = {"stretto.load": "load_config", "stretto.core.config.load": "load_config"}
 """Maps previous function names to current ones."""
 
+CONSTANTS = {
+    "stretto.batteries.counters.MOST_AT_ONCE": "MAX_AT_ONCE",
+    "stretto.batteries.locks.MOST_PLACES": "MAX_PERMITS",
+    "stretto.batteries.queues.MOST_ATTEMPTS": "MAX_ATTEMPTS",
+    "stretto.batteries.queues.MOST_PRIORITY": "MAX_PRIORITY",
+    "stretto.batteries.records.MOST_LISTED": "MAX_LISTED",
+    "stretto.transactions.participant.MOST_VALUE_BYTES": "MAX_VALUE_BYTES",
+}
+"""Maps previous names of constants to current ones."""
+
 SETTINGS = {"limits": {"max_held_requests": "max_pending_requests"}}
 """Maps previous configuration keys to current ones, by table."""
 
@@ -105,10 +115,10 @@ def _new(name: str) -> str:
 
 
 def functions_of(module: str) -> Callable[[str], Any]:
-    """A `__getattr__` for this module, which finds its functions by their previous names."""
+    """A `__getattr__` for this module, which finds its functions and constants by their previous names."""
 
     def find(name: str) -> Any:
-        new = FUNCTIONS.get(f"{module}.{name}")
+        new = (FUNCTIONS | CONSTANTS).get(f"{module}.{name}")
         if new is None:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
         return getattr(sys.modules[module], new)

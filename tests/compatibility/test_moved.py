@@ -25,6 +25,17 @@ def test_a_former_function_is_the_present_one(former):
     assert getattr(import_module(module), name) is getattr(import_module(module), FUNCTIONS[former])
 
 
+def test_released_limits_can_be_imported_by_their_previous_names():
+    from stretto.batteries.counters import MOST_AT_ONCE
+    from stretto.batteries.locks import MOST_PLACES
+    from stretto.batteries.queues import MOST_ATTEMPTS, MOST_PRIORITY
+    from stretto.batteries.records import MOST_LISTED
+    from stretto.transactions.participant import MOST_VALUE_BYTES
+
+    assert (MOST_AT_ONCE, MOST_PLACES, MOST_LISTED) == (1_000_000, 1_000, 1_000)
+    assert (MOST_ATTEMPTS, MOST_PRIORITY, MOST_VALUE_BYTES) == (10, 1_000_000_000, 32_768)
+
+
 def test_simulations_report_former_metrics_too(capsys):
     assert run(["simulate", "--operations", "20", "--json"]) == 0
     [*_, metrics] = json.loads(capsys.readouterr().out)["metrics"]

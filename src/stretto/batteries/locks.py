@@ -28,7 +28,7 @@ from contextvars import ContextVar
 from functools import partial
 from math import inf
 from time import clock_gettime
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -51,6 +51,7 @@ from stretto.client.cluster import Cluster
 from stretto.client.timeouts import BOOT_CLOCK
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError
 from stretto.core.leases import reliable_s
+from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
 
@@ -368,3 +369,7 @@ async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: 
             if wait.is_over:
                 raise _not_locked(name, timeout)
         return granted
+
+
+if not TYPE_CHECKING:  # keeps the previous names of the limits working
+    __getattr__ = functions_of(__name__)

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from enum import Enum
 from time import monotonic
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
@@ -34,6 +34,7 @@ from stretto.batteries.waiting import AsyncWait, Expiry, Wait
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, StrettoError
+from stretto.moved import functions_of
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
 
@@ -327,3 +328,7 @@ async def _take_async(cluster: AsyncCluster, queue: str, end: Expiry, origin: Or
             await grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt)
 
     return await unless_cancelled(ask(), give_back)
+
+
+if not TYPE_CHECKING:  # keeps the previous names of the limits working
+    __getattr__ = functions_of(__name__)

@@ -8,11 +8,14 @@ for config in watch(cluster, Records.present_record, "config"): ...            #
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.watches import changes_of
 from stretto.core.errors import ApplicationError
+from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
 
@@ -113,3 +116,7 @@ class Records(Service):
         version = 0 if record is None else record.version
         if expected not in (None, version):
             raise WrongVersion(f"the record {key!r} has version {version}, not {expected}")
+
+
+if not TYPE_CHECKING:  # keeps the previous names of the limits working
+    __getattr__ = functions_of(__name__)
