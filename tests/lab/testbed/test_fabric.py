@@ -182,7 +182,7 @@ def test_a_link_stays_cut_when_its_switch_is_revived(testbed: Fabric) -> None:
     testbed.revive("spine0")
     states = {cable.name: cable.state for cable in testbed.status().cables}
     assert (states["spine0:1"], states["spine0:2"]) == ("killed", "up")
-    assert testbed.up() == "mended"
+    assert testbed.up() == "repaired"
     assert testbed.status().healthy
 
 
@@ -193,7 +193,7 @@ def test_up_restarts_processes_that_have_died(testbed: Fabric) -> None:
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
     assert eventually(lambda: testbed.status().switches[0].state == "down")
-    assert testbed.up() == "mended"
+    assert testbed.up() == "repaired"
     assert testbed.status().healthy
     assert eventually(lambda: reaches(testbed, "leaf0h0", "leaf1h0"))
 

@@ -102,7 +102,7 @@ class Fabric:
         """Move this thread, and the threads and processes that it starts, to a host or switch. Raises NoNetwork if it does not exist."""
         return netns.entered(self.plan.namespace(node))
 
-    def up(self, progress: Progress = lambda what: None) -> Literal["made", "mended", "unchanged"]:
+    def up(self, progress: Progress = lambda what: None) -> Literal["made", "repaired", "unchanged"]:
         """Create the testbed, or repair an incomplete one. Returns the action taken.
 
         Raises NoNetwork or ConfigurationError if this machine does not allow it, TestbedFailure if its names are taken or if it exists with
@@ -116,7 +116,7 @@ class Fabric:
                 if self.status().healthy:
                     return "unchanged"
                 if self._repair(made, progress):
-                    return "mended"
+                    return "repaired"
             if made is not None:
                 progress("removing what is left of it")
                 _remove(self.plan.directory, made)

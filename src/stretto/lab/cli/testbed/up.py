@@ -7,7 +7,7 @@ import click
 from stretto.cli.output import echo, progress_line
 from stretto.lab.cli.testbed.options import name_option
 
-_OUTCOMES = {"made": "is up", "mended": "is complete again", "unchanged": "was up already"}
+_OUTCOMES = {"made": "is up", "repaired": "is complete again", "unchanged": "was up already"}
 
 
 @click.command()

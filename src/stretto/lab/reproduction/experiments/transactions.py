@@ -16,7 +16,7 @@ _CONTENTION, _GROWTH, _WITHIN = "contention", "growth", "within"
 _GROUPS, _SESSIONS, _SESSIONS_A_GROUP = 3, 24, 32
 _SIZES = (1, 2, 4)
 _MAX_MS = 10
-"""Milliseconds in which 99% of the transactions have to end where the most throughput is looked for, as in figure 10 of the paper."""
+"""The limit on p99 transaction latency under which throughput is maximised, as in figure 10 of the paper."""
 _LITTLE_CONTENTION = 0.5
 """The exponent of Zipf's law there."""
 _RECORDS = 100_000
@@ -49,7 +49,7 @@ def _of_linear(rows: Rows, groups: int) -> float:
 
 
 def _grows(rows: Rows) -> Finding:
-    """How much of linear growth is left with the most groups."""
+    """The share of linear scaling that is reached with the most groups."""
     parts = {groups: _of_linear(rows, groups) for groups in _SIZES[1:]}
     reason = " ".join(f"With {groups} groups: {part:.2f}." for groups, part in parts.items())
     return Finding(parts[_SIZES[-1]], f"{parts[_SIZES[-1]]:.2f} of linear", reason)
@@ -76,7 +76,7 @@ def _show(rows: Rows) -> Iterator[Chart | Table | None]:
 
 
 def _within(rows: Rows) -> Table | None:
-    """The most throughput of each protocol with which nearly all transactions end in time."""
+    """Each protocol's maximum throughput within the latency limit."""
     mine, table = rows.where(part=_WITHIN), []
     for name in in_order(mine.values("protocol")):
         loads = [mine.where(protocol=name, sessions=sessions) for sessions in mine.values("sessions")]
