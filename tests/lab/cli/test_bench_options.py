@@ -17,7 +17,7 @@ WORDS = """
 protocol adaptive, replicas 3, durability memory, client-processes 1, sessions 2, rate 100, seconds 1, warm-up 1, operation null, seed 1,
 one-call-per-request, one-request-per-datagram, one-order, order arrival, kill leader, restart, memory, floor, differ, items 10,
 signal term,
-value-bytes 5, plot plot.svg, weather overload, profile profile, config cluster.toml, repeat 2, against CHECKOUT, keys,
+value-bytes 5, plot plot.svg, degrade overload, profile profile, config cluster.toml, repeat 2, against CHECKOUT, keys,
 against-order deadline, pairs 2, turns, parts, one-call, many-calls, workload ycsb-a, groups 2, zipf 0.5, records 10, json,
 workers 2, systems redis, overload, values
 """
