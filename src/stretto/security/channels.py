@@ -94,8 +94,11 @@ class ChannelOwner(Protocol):
 
 
 class _Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of a process. `asker`: the node that sent the challenge; `numbers`: by way, the numbers that the process's frames to the
-    asker have reached; `life`: the life of a member's cluster, empty if it knows none; `epoch`: the member's.
+    """The identity of a process, sent in reply to a challenge.
+
+    `asker`: the node that sent the challenge; `numbers`: by way, the sequence numbers that the
+    process's frames to the asker have reached; `life`: a member's cluster ID, empty if it knows
+    none; `epoch`: the member's.
     """
 
     generation: int
@@ -215,7 +218,7 @@ class SecureChannels:
         self.places.follow(epoch)
 
     def set_cluster_id(self, life: bytes) -> None:
-        """Set this member's life. It takes a new instance, so that all peers ask it for a new introduction."""
+        """Set this member's cluster ID. It takes a new instance, so that all peers ask it for a new introduction."""
         if life == self.places.own_cluster_id:
             return
         self.places.own_cluster_id = life
@@ -424,7 +427,7 @@ class SecureChannels:
         return False
 
     def _drop_unknown_senders(self) -> None:
-        """Stop hearing processes that have turned out to be of another life. Their members are expected at the listed places again."""
+        """Drop processes that turned out to have another cluster ID. Their members are expected at the listed endpoints again."""
         for member in self.places.drop_unknown_senders():
             former = self._peers.pop(self._member_ids.pop(member, b""), None)
             if former is not None:

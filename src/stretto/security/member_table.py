@@ -1,21 +1,23 @@
-"""Which process is heard as a member, and from which place.
+"""Decides which process is accepted as each member, and from which endpoint.
 
 Keys prove that a process belongs to a cluster, but a backup that is tried on other machines may have the same keys, name and multicast
-group. It has another *life*, though: the hash of its members' first incarnations. So a member names its life when it introduces itself, and
-its place moves only within one life. A process that wants to be heard as a member has one of these claims, the strongest first:
+group. It has another cluster ID, though: the hash of its members' first incarnations. So a member names its cluster ID when it introduces
+itself, and its endpoint moves only while that ID stays the same. A process that wants to be accepted as a member has one of these claims,
+the strongest first:
 
-1. it names the life of the cluster;
-2. it is at the place that the configuration lists for the member;
-3. it names no life yet: it has lost its state, or is a sequencer.
+1. it names this cluster's ID;
+2. it is at the endpoint that the configuration lists for the member;
+3. it names no cluster ID yet: it has lost its state, or is a sequencer.
 
-A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
-has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
+A process that names another cluster ID from another endpoint is never accepted. A claim weaker than the present process's counts only when
+that process has stopped answering. A node without a cluster ID of its own adopts the cluster ID that most members at listed endpoints name.
 
-A replacement starts after the process that it replaces has ended. So a replica refuses a process with the third claim that has run
-beside one with the first. It may be a former machine with an outdated file, which would otherwise take over at the member's next pause.
+A replacement starts after the process that it replaces has exited. So a replica refuses a process with the third claim that has run
+beside one with the first. It may be a retired machine with an outdated file, which would otherwise take over at the member's next pause.
 The refusal is kept only in memory, so a restart of either process ends it.
 
-A change of members renumbers them. So a process of an earlier epoch is heard only from its listed place: its index may be another's now.
+A change of members renumbers them. So a process of an earlier epoch is accepted only from its listed endpoint: its index may be another's
+now.
 """
 
 from __future__ import annotations
@@ -77,7 +79,7 @@ class Holder:
 
 @dataclass
 class _Rival:
-    """A process without a life that wants to be `member` at an unlisted place, and when it first and last said so."""
+    """A process without a cluster ID that claims to be `member` at an unlisted endpoint, and the times of its first and last claim."""
 
     member: Address
     process: bytes
@@ -87,11 +89,12 @@ class _Rival:
 
 
 class MemberTable:
-    """The members' processes, as one node sees them. `listed(member)` returns the place that the configuration has now, if it is known.
+    """The members' processes, as one node sees them. `listed(member)` returns the endpoint that the configuration has now, if it is known.
 
-    - `own_cluster_id`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
-    - `holders`: by member, the process that is heard.
-    - `on_unknown_sender(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
+    - `own_cluster_id`: this node's cluster ID, if it is a replica that knows it; otherwise empty. `epoch`: the number of its epoch.
+    - `holders`: by member, the process that is accepted.
+    - `on_unknown_sender(endpoint)` is called when a process with our keys claims to be a member and is not accepted: the members may have
+      changed.
     """
 
     def __init__(
@@ -102,20 +105,20 @@ class MemberTable:
         self.on_unknown_sender = on_unknown_sender
         self.own_cluster_id = b""
         self.holders: dict[Address, Holder] = {}
-        self._named: dict[Address, bytes] = {}  # by member, the last life that was named at its listed place
+        self._named: dict[Address, bytes] = {}  # by member, the last cluster ID received from its listed endpoint
         self._rivals: dict[int, _Rival] = {}  # by place
-        self._former_life = b""  # the life before the last change of members
+        self._former_life = b""  # the cluster ID before the last change of members
 
     @property
     def life(self) -> bytes:
-        """The life of the cluster; empty if it is not known, or if as many members name another one."""
+        """The cluster ID; empty if it is unknown, or if the members' reports are tied."""
         if self.own_cluster_id or not self._named:
             return self.own_cluster_id or self._former_life
         (most, count), *others = Counter(self._named.values()).most_common(2)
         return b"" if others and others[0][1] == count else most
 
     def follow(self, epoch: int) -> None:
-        """Forget all holders after a change of members, which renumbers them. The life stays."""
+        """Forget all holders after a change of members, which renumbers them. The cluster ID stays."""
         self.epoch, self._former_life = epoch, self.life
         self._named.clear()
         self._rivals.clear()
@@ -182,7 +185,7 @@ class MemberTable:
         return True
 
     def drop_unknown_senders(self) -> list[Address]:
-        """Forget the holders that have no claim, now that the life is known better. Returns their members."""
+        """Forget the holders that have no claim, now that the cluster ID is known better. Returns their members."""
         if not (self.life or self._named):
             return []
         dropped = [member for member, holder in self.holders.items() if self._claim(member, holder) is _Claim.NONE]

@@ -35,7 +35,7 @@ _READ_BYTES = 1 << 20
 
 
 class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The origin of a backup. `life`: the cluster's life, in hexadecimal; `position`: in its log; `written_s`: seconds since 1970."""
+    """The origin of a backup. `life`: the cluster ID, in hexadecimal; `position`: in its log; `written_s`: seconds since 1970."""
 
     cluster: str
     service: str

@@ -36,7 +36,7 @@ class LastEpoch(msgspec.Struct, frozen=True):
     place: HostPort | None = None
 
     def check_dispensable(self, place: HostPort, life: str, directory: Path | None) -> None:
-        """Raise ConfigurationError if the replica at `place` would join this `life` over the data of a member of another."""
+        """Raise ConfigurationError if joining the cluster with this ID would overwrite the data of another cluster's member."""
         host, port = self.place or place
         if life not in ("", self.membership.life.hex()) and (host, port) in self.membership.replicas:
             reason = f"has the data of the member {host}:{port} of another cluster of this name, or from before a restore"

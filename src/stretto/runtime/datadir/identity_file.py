@@ -1,8 +1,8 @@
-"""The identity of a replica without a disk: a small file that says in which life of the cluster it has been in service.
+"""The identity file of a replica without a disk, which records the cluster that it has served in.
 
-A replica with durability "memory" forgets everything when it ends. With this file it still knows that it is not new, so no cluster
-begins in its place unless an operator accepts the loss. The file holds no state: it is written once in a life of the cluster, before the
-replica serves.
+A replica with durability "memory" loses all state when it exits. This file shows that it is not
+new, so no cluster is bootstrapped with it unless an operator accepts the loss. The file holds no
+state: it is written once per cluster ID, before the replica serves.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class IdentityFile:
     """The file `identity` in `directory`, for replica `index` of `n`. No other process can use the directory until `close`.
 
-    `first`: the first incarnations of all members, which name the life of the cluster; None if the replica has never been in service.
+    `first`: the first incarnations of all members, which determine the cluster ID; None if the replica has never been in service.
 
     Raises ConfigurationError if the directory cannot be used, or if the file is damaged or of another replica.
     """
@@ -73,7 +73,7 @@ class IdentityFile:
         return found.first_incarnations
 
     def keep(self, first: Sequence[int]) -> None:
-        """Write down, durably, in which life of the cluster the replica is. Raises StorageFailure."""
+        """Durably record the first incarnations, which identify the cluster. Raises StorageFailure."""
         if tuple(first) != self.first:
             self.first = tuple(first)
             self.files.replace(IDENTITY, [msgspec.json.encode(_Identity(self._index, self.first)) + b"\n"])

@@ -43,7 +43,7 @@ class ReplaceableClient(Protocol):
         """Whether replies with the time are due, which must be read without delay."""
 
     def inherit(self, life: int, followed: Any) -> None:
-        """Start from the `life` and `followed` of another node."""
+        """Start from the cluster tag and the seen epochs of another node."""
 
 
 @dataclass(frozen=True)
@@ -157,7 +157,7 @@ class ClientHost:
         )
 
     def replace(self, life: int) -> None:
-        """Replace a half-changed host and node by new ones that know this `life`. Outstanding calls never end."""
+        """Replace a half-changed host and node by new ones that know this cluster tag. Outstanding calls never complete."""
         self.host.wire.stopped = True
         sockets = self.host.sockets.duplicate()  # new ones could not be opened while the network is down
         self.retire()
@@ -222,7 +222,7 @@ class ClientHost:
 
     @property
     def life(self) -> int:
-        """The life of the cluster that the client knows, as the names of sessions show it; 0 for none. Any thread may ask."""
+        """The cluster tag, a short form of the cluster ID that session names contain; 0 if unknown. Any thread may read it."""
         return int(getattr(self.node, "life", 0))
 
     def tell(self, membership: Membership) -> None:

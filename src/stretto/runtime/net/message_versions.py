@@ -35,7 +35,7 @@ class VersionGuard:
     """Keeps a rolling restart across message versions from destroying a cluster in memory.
 
     Each restarted replica would lose its state, and with `--bootstrap` the last restart would begin an empty cluster. So an empty replica
-    that hears another version stays blocked for the life of its process, also after that peer has gone.
+    that sees another version stays blocked for the lifetime of its process, also after that peer has gone.
 
     `block_if_empty()` stops the node if it is a replica without state, and returns whether it did. `warn(kind, text)` writes to the log.
     """

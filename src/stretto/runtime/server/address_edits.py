@@ -29,9 +29,10 @@ _AGAIN_S = 1.0
 
 
 def is_from_previous_cluster(config: ClusterConfig, place: HostPort, known: LastEpoch) -> bool:
-    """Whether the directory is of a removed member, and the replicas of `config` serve another life, as after a restore. Asks them.
+    """Whether the directory is a removed member's, and the replicas of `config` report another cluster ID, as after a restore.
 
-    The members that the directory names may all be gone then, and only those of `config` can hear that this process waits.
+    The members that the directory names may all be gone then, so this process must announce itself
+    to those of `config`.
     """
     if place in config.places or place in known.membership.replicas:
         return False

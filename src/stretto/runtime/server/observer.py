@@ -67,9 +67,9 @@ class Observer:
         member = Start(membership=membership, incarnation=incarnation or 0, written=0 if has_observed else None)
         if incarnation not in membership.incarnations:  # it recovers
             member = replace(member, records=start.records, written=None)
-        elif node.state.committed > 0:  # a new member has only what it has observed: its records may be of a former life
+        elif node.state.committed > 0:  # a new member has only its observed state: its records may be of a previous cluster
             member = replace(member, observed=node.state)
-        if self.place not in config.places:  # our directory may know an epoch of this number from a former life of the cluster
+        if self.place not in config.places:  # our directory may know an epoch of this number from a previous cluster
             config = msgspec.structs.replace(config, epoch=None)
         return config.with_members(membership), member
 

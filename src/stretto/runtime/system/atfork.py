@@ -24,7 +24,7 @@ inherited = WeakSet[Inherited]()
 """What each child disowns before it goes on."""
 
 _disowned: list[Inherited] = []
-"""Kept for the life of the child. Their finalizers would unregister descriptors from an epoll that the parent shares."""
+"""Kept for the lifetime of the child. Their finalizers would unregister descriptors from an epoll that the parent shares."""
 
 
 def sever(descriptors: Iterable[int]) -> None:
