@@ -30,7 +30,7 @@ def clusters(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[LocalCluster]]:
 
 @pytest.fixture
 def renew(tmp_path: Path) -> Callable[[], None]:
-    """Writes the files of `keys` anew."""
+    """Rewrites the files of `keys`."""
     kind = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
     name = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", str(tmp_path / "key.pem"), "-out", str(tmp_path / "certificate.pem")]
@@ -51,7 +51,7 @@ def keys(tmp_path: Path, renew: Callable[[], None]) -> tuple[str, str]:
 def play(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Callable[[ClusterConfig, Scenario], None]:
     """Run a scenario with nodes in one event loop, a DatagramLoop and a loop of asyncio. No callback may fail.
 
-    The second one has the turn in Python, so that each scenario tries both kinds of turn.
+    The second one has the I/O loop in Python, so that each scenario tries both implementations.
     """
     if request.param is not DatagramLoop:
         monkeypatch.setattr(bursts, "Wire", PlainWire)

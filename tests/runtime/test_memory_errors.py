@@ -44,7 +44,7 @@ def test_no_datagram_lets_c_read_or_write_elsewhere(tmp_path):
         pytest.skip("gcc has no address sanitiser")
     environment = os.environ | {
         "LD_PRELOAD": str(Path(library).resolve()),
-        "ASAN_OPTIONS": "detect_leaks=0",  # Python keeps much until it ends
+        "ASAN_OPTIONS": "detect_leaks=0",  # Python keeps much until it exits
         "STRETTO_PURE": "",
         "PYTHONMALLOC": "malloc",
         "PYTHONPATH": f"{tmp_path}:{Path(__file__).parents[1]}",

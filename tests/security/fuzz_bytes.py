@@ -33,7 +33,7 @@ STRANGER, CLIENT, MEMBER = 66, 77, 1
 
 
 class Process:
-    """The seals of one process; its place is a number."""
+    """The secure channels of one process; its endpoint is a number."""
 
     def __init__(self, keys: Keys, member: Address | None, place: int) -> None:
         self.here = place
@@ -52,7 +52,7 @@ class Process:
 
 
 def started() -> list[tuple[Address, Message]]:
-    """What replica 0 hears while three replicas come into service."""
+    """The input of replica 0 while three replicas come into service."""
     ports = [RecordingPort(index) for index in range(3)]
     nodes = [PROTOCOL.replica(port, CONFIG, index, SERVICE(), BOOTSTRAP) for index, port in enumerate(ports)]
     heard = []
@@ -70,7 +70,7 @@ PRELUDE = started()
 
 
 def one_input(data: bytes) -> None:
-    """Let a new replica hear these bytes."""
+    """Deliver these bytes to a new replica."""
     if not data:
         return
     port = RecordingPort(0)

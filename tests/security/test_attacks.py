@@ -1,4 +1,4 @@
-"""Attacks on real processes: what a stranger on the network, a reader and a revoked client can do to a cluster with keys. Nothing.
+"""On real processes, a cluster with keys withstands an outsider on the network, a reader and a revoked client.
 
 `STRETTO_BAD_DATAGRAMS=10000000` makes a long flood; `STRETTO_SEED` repeats a run.
 """
@@ -106,7 +106,7 @@ def stranger() -> socket.socket:
 
 @pytest.mark.usefixtures("recording")
 def test_recorded_requests_are_not_executed_again(sealed: Sealed) -> None:
-    """From another place, from the same one after its client has ended, changed, and cut; also after a replica has started anew."""
+    """From another endpoint, from the same one after its client has exited, changed, and cut; also after a replica has restarted."""
     with stretto.connect(sealed.config_of("recorded")) as cluster:
         place = endpoint_of(cluster._connection._client.host.sockets.endpoint)
         before = [count(cluster) for _ in range(20)][-1]
@@ -221,7 +221,7 @@ class Translator:
 
 @pytest.mark.thorough
 def test_keys_are_replaced_and_revoked_while_clients_call(sealed: Sealed, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No call fails during a rotation, in which clients get new keys. A revoked one is not heard any more."""
+    """No call fails during a rotation, in which clients get new keys. A revoked one is rejected."""
     monkeypatch.setattr(network_monitor, "_LOOKUPS_NS", SOON_NS)
     failures: list[BaseException] = []
     ends = threading.Event()

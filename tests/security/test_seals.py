@@ -1,4 +1,4 @@
-"""Seals, without sockets: who hears what, while an attacker records, changes and repeats datagrams."""
+"""Secure channels, without sockets: which frames are accepted while an attacker records, modifies and replays datagrams."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Wire:
 
 
 class Process:
-    """A process at a place. `heard`: the frames that reached it, each with the place where its sender is known to be."""
+    """A process at an endpoint. `heard`: the frames that reached it, each with its sender's known endpoint."""
 
     def __init__(self, wire: Wire, keys: Keys, member: int | None, place: int) -> None:
         self.wire = wire
@@ -187,7 +187,7 @@ def test_no_changed_byte_is_heard(wire: Wire) -> None:
 
 
 def test_a_record_is_worth_nothing(wire: Wire) -> None:
-    """Neither at once, nor to others, nor after either end has begun anew, nor in a cluster that has other keys."""
+    """Neither at once, nor to others, nor after either end has restarted, nor in a cluster that has other keys."""
     member, client = acquainted(wire)
     recorded = list(wire.recorded)
 
@@ -202,7 +202,7 @@ def test_a_record_is_worth_nothing(wire: Wire) -> None:
     play(client)
     play(wire.member(1))
     play(wire.member(0, new_keyring()))
-    play(wire.client(place=1_000))  # another process with the same key, in the same place
+    play(wire.client(place=1_000))  # another process with the same key, at the same endpoint
     wire.now_ns += 10 * SECOND_NS
     play(wire.member(0))
 
@@ -284,7 +284,7 @@ def test_a_key_never_seals_two_frames_with_one_number(wire: Wire) -> None:
 
 
 def test_introductions_make_no_sense(wire: Wire) -> None:
-    """Whatever an unknown process says of itself, it is not heard, and nothing raises."""
+    """Whatever an unknown process says of itself, it is rejected, and nothing raises."""
     member, liar = wire.member(0), wire.client()
     for name in ("9" * 5_000, "-1", "01", "3", ""):
         liar.channels._role, liar.channels._name = 3, name

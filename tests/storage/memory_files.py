@@ -22,7 +22,7 @@ class Item(Message, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class Crash(Exception):
-    """The process ended before this call did anything."""
+    """The process crashed before this call did anything."""
 
 
 class MemoryFiles:

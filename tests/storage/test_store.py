@@ -55,7 +55,7 @@ def test_a_burst_costs_one_sync() -> None:
 
 
 class Hint(Message, frozen=True, array_like=True, tag=41, gc=False):
-    """A record on which nothing rests."""
+    """A record on which no promise depends."""
 
     is_hint: ClassVar[bool] = True
     number: int

@@ -1,1 +1,1 @@
-"""Keys, and the frames that are sealed with them."""
+"""Key files, and the encryption and authentication of frames."""

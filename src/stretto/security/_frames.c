@@ -1,4 +1,4 @@
-/* Sealing and opening frames: see stretto.security.frames, which has the same classes in Python.
+/* Frame encryption: see stretto.security.frames, which has the same classes in Python.
  *
  * The cipher is that of libcrypto, which nearly every Python has loaded for its module ssl. It is looked for when this module is imported;
  * without it, the import fails. A context of libcrypto changes with each frame, so each object has a lock. Under that lock, the number of a
@@ -227,7 +227,7 @@ typedef struct {
     void *context;
     pthread_mutex_t lock;
     int is_retired;
-    uint64_t last, seen[WORDS]; /* the bit of a number is at its remainder by WINDOW; it tells of the latest such number */
+    uint64_t last, seen[WORDS]; /* the bit of a number is at its remainder by WINDOW; it stands for the latest such number */
 } Opener;
 
 static int

@@ -1,4 +1,4 @@
-/* What other extensions may do with the Sealer and the Opener of stretto.security._frames: import the capsule FRAMES.
+/* The C API of the Sealer and the Opener of stretto.security._frames: import the capsule FRAMES.
  *
  * These functions run no Python code and do not need the interpreter's lock. */
 #include <stddef.h>

@@ -1,9 +1,9 @@
-"""Sealed frames: everything that a process sends is encrypted and authenticated, and heard once.
+"""Secure channels: everything that a process sends is encrypted and authenticated, and accepted at most once.
 
     offset  bytes  field
     0       2      magic, "Ss"
     2       1      version of this layout
-    3       1      what it is: a sealed frame by its way (to one node, to all replicas, by a stream), or one of the messages below
+    3       1      what it is: an encrypted frame by its way (to one node, to all replicas, by a stream), or one of the messages below
     4       4      the cluster, as its key files have it
     8       8      the sender's process
     16      8      the frame's number, which only rises
@@ -12,7 +12,7 @@
 A process makes a random *instance* when it starts, and its keys depend on that. So no two processes ever use one key, and the number can be
 the nonce. A key depends on the receiver too: a frame for one node cannot be opened by another.
 
-A receiver challenges a process that it hears for the first time, or from a new place, to prove that it is alive. Until then it drops the
+A receiver challenges a process that is unknown, or sends from a new endpoint, to prove that it is alive. Until then it drops the
 frames of an unknown process:
 
     sender                       receiver
@@ -21,10 +21,10 @@ frames of an unknown process:
       |----Introduction---------->|   role, name and instance, the cookie, and the numbers that its frames have reached
       |----the last frames again->|
 
-The cookie is derived from the place that the frame came from, so the receiver keeps no state for senders that do not answer. Frames with
+The cookie is derived from the endpoint that the frame came from, so the receiver keeps no state for senders that do not answer. Frames with
 lower numbers than the introduction names are dropped, so recorded frames cannot be replayed. After that, each number counts once.
 
-A member also names its life and epoch. `stretto.security.member_table` decides by these whether it is heard from its place.
+A member also names its cluster ID and epoch. `stretto.security.member_table` decides by these whether it is accepted from its endpoint.
 
 This module does no input or output, and takes clock and randomness from its host, so that simulations run it too.
 """
@@ -79,7 +79,7 @@ _MEMBER = 3
 
 
 class ChannelOwner(Protocol):
-    """What `SecureChannels` asks of its host."""
+    """The callbacks of `SecureChannels` to its host."""
 
     endpoints: dict[Address, int]
 
@@ -90,7 +90,7 @@ class ChannelOwner(Protocol):
         """Record in `endpoints` that this node has proved to be at this endpoint."""
 
     def warn_of(self, place: int, what: str) -> None:
-        """Log "the node at this place `what`", with a rate limit."""
+        """Log "the node at this endpoint `what`", with a rate limit."""
 
 
 class _Introduction(msgspec.Struct, frozen=True, array_like=True):
@@ -117,7 +117,7 @@ _decode_introduction = msgspec.msgpack.Decoder(_Introduction).decode
 
 
 class _Thrift:
-    """Limits the cost of a flood: under load it answers only every n-th question, so that no sender is sure to be left out."""
+    """A rate limiter against floods: under load it answers only every n-th question, so that no sender is sure to be left out."""
 
     __slots__ = ("_asked", "_every", "_until_ns")
 
@@ -150,7 +150,7 @@ class _Peer:
         self.openers: list[Opener | None] = [None] * WAYS
 
     def retire(self) -> None:
-        """Stop hearing this process, also through openers that were handed out."""
+        """Stop accepting frames from this process, also through openers that were handed out."""
         for opener in self.openers:
             if opener is not None:
                 opener.retire()
@@ -165,11 +165,11 @@ class _Client(NamedTuple):
 
 
 class SecureChannels:
-    """Seals what a process sends, and opens what it receives.
+    """Encrypts a process's outgoing frames, and authenticates and decrypts its incoming ones.
 
     Parameters: `keys`, a member's ring or a client's key; `member`, the address of a member, or None for a client; `members`, how many
     there are; `random_bytes` and `now_ns`, randomness and a monotonic clock; `instance`, that of a client that goes on with another key;
-    `places`, what is known of the members' processes; by default they are listed where the owner has them.
+    `places`, the table of the members' processes; by default they are listed where the owner has them.
 
     `node`: the address of this node, which for a client follows from its key.
     """
@@ -209,7 +209,7 @@ class SecureChannels:
         self._repeated: set[Address] = set()  # the nodes to which those frames were resent
         self._sealers[TO_ONE][ALL] = self._new_sealer(self._secret, TO_ALL, ALL)
         self.parts = self._peers, self._sealers[TO_ONE], self._recent, self._repeated
-        """What `stretto.runtime.host._io_loop` needs for the usual case of `open`, `begin_burst` and `seal`: these objects, not copies."""
+        """The state that `stretto.runtime.host._io_loop` needs for the fast path of `open`, `begin_burst` and `seal`: no copies."""
 
     def follow(self, members: int, epoch: int) -> None:
         """Switch to a new epoch with this number of `members`. Each index may now belong to another process."""
@@ -235,14 +235,14 @@ class SecureChannels:
         return len(self._clients)
 
     def retire(self) -> None:
-        """Stop opening frames, because new seals replace these."""
+        """Stop opening frames, because new channels replace these."""
         for peer in self._peers.values():
             peer.retire()
 
-    # Sealing
+    # Encryption
 
     def begin_burst(self) -> None:
-        """Forget what was sealed so far. What is sealed from now on is sent again to each node that does not know us yet, once."""
+        """Forget the recent frames. Those sealed from now on are resent once to each node that does not know us yet."""
         self._recent.clear()
         self._repeated.clear()
 
@@ -269,7 +269,7 @@ class SecureChannels:
     def _new_sealer(self, secret: bytes, way: int, receiver: Address | bytes) -> Sealer:
         return Sealer(_way_key(secret, way, self.instance, receiver), start_of(way, self._keys.cluster, self._id), self._now_ns())
 
-    # Opening
+    # Decryption
 
     def open(self, datagrams: Iterable[tuple[int, bytes]], refuse: Callable[[str], None]) -> list[tuple[int, bytes]]:
         """Open datagrams, each with the endpoint that it came from. Returns the frames for the node, with their senders' endpoints.
@@ -333,7 +333,7 @@ class SecureChannels:
             if process == self._id and (why := refusal_in(data)) is not None:
                 self._owner.warn_of(place, f"rejects this one: {why.text}")
         elif data[4:8] != self._keys.cluster:
-            if self._keys.cluster == cluster_apart(data[4:8]):  # members count this observer's place as theirs
+            if self._keys.cluster == cluster_apart(data[4:8]):  # members count this observer's address as theirs
                 self.places.on_unknown_sender(place)
             elif kind != TO_ALL and data[4:8] != cluster_apart(self._keys.cluster):  # a new member may still have an observer's keys
                 self._refuse(place, Why.OTHER_CLUSTER, process)
@@ -349,7 +349,7 @@ class SecureChannels:
     # The handshake
 
     def _challenge(self, place: int, process: bytes) -> None:
-        """Ask the node at this place to prove that it is this process. The question is shorter than any sealed frame."""
+        """Ask the node at this endpoint to prove that it is this process. The challenge is shorter than any sealed frame."""
         if self._may_answer(place):
             start = start_of(CHALLENGE, self._keys.cluster, process)
             cookie = self._cookie(place, self._slot)
@@ -364,34 +364,32 @@ class SecureChannels:
         return blake2b(_PLACE_AND_SLOT.pack(place, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
 
     def _may_answer(self, place: int) -> bool:
-        """Whether to answer an unknown sender at this place. Members' places have their own budget, so a flood cannot block their
-        handshakes.
-        """
+        """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""
         is_members = any(self._owner.endpoints.get(member) == place for member in range(self._members))
         return (self._to_members if is_members else self._to_strangers).answers(self._now_ns())
 
     def _on_challenge(self, place: int, data: bytes) -> None:
-        """Introduce ourselves to the node that asks, and send again what it has not heard."""
+        """Introduce this process to the challenger, and resend the frames that it has dropped."""
         if len(data) != START_BYTES + _CHALLENGE.size or data[8:START_BYTES] != self._id or not self._about_us.answers(self._now_ns()):
             return
         asker, cookie = _CHALLENGE.unpack_from(data, START_BYTES)
         to_one, to_all, by_stream = self._sealer_for(asker, TO_ONE), self._sealers[TO_ONE][ALL], self._sealer_for(asker, BY_STREAM)
         if to_one is None or by_stream is None:
-            return  # a client that we have not heard either
+            return  # a client that has not introduced itself either
         secret = self._clients[asker].secret if asker in self._clients else self._secret
         numbers = to_one.skip(), to_all.skip(), by_stream.skip()
         who = self._keys.generation, self._role, self._name, self.instance
         body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_cluster_id, self.places.epoch))
         start = start_of(INTRODUCTION, self._keys.cluster, self._id)
         self._owner.send_control(place, start + _proof(secret, start, body) + body)
-        if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # resend only to the proven place
+        if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # resend only to the proven endpoint
             self._repeated.add(asker)
             for node, frames in self._recent:
                 for frame in frames if node in (asker, ALL) else ():
                     self._owner.send_control(place, to_one.seal(frame))
 
     def _on_introduction(self, place: int, data: bytes) -> None:
-        """Get to know a process, or its new place, if its proof is right."""
+        """Register a process, or its new endpoint, if its proof is valid."""
         start, proof, body = data[:START_BYTES], data[START_BYTES : START_BYTES + TAG_BYTES], data[START_BYTES + TAG_BYTES :]
         try:
             told = _decode_introduction(body)
@@ -413,7 +411,7 @@ class SecureChannels:
             self._meet(process, told, place, secret)
 
     def _hears_member(self, member: Address, new: Holder) -> bool:
-        """Whether this process is heard as the member. If another process holds the place, check whether that one is alive."""
+        """Whether this process is accepted as the member. If another process holds the role, check whether that one is alive."""
         places = self.places
         verdict = places.judge(member, new)
         self._drop_unknown_senders()
@@ -466,7 +464,7 @@ class SecureChannels:
         self._owner.place(node, place)
 
     def _replace_member(self, node: Address, process: bytes, place: int) -> None:
-        """Record that a member runs in another process now, and stop hearing the former process."""
+        """Record that a member runs in another process now, and stop accepting the former process."""
         former = self._peers.pop(self._member_ids.get(node, b""), None)
         self._member_ids[node] = process
         if former is not None:
@@ -490,7 +488,7 @@ class SecureChannels:
             sealers.pop(node, None)
 
     def _refuse(self, place: int, why: Why, process: bytes = bytes(8)) -> None:
-        """Log why a node is not heard, and send it a refusal."""
+        """Log why a node is rejected, and send it a refusal."""
         if self._may_answer(place):
             self._owner.warn_of(place, f"is rejected: {why.text}")
             self._owner.send_control(place, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))

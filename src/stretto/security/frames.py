@@ -1,4 +1,4 @@
-"""Sealing and opening single frames: the cipher, and the sequence numbers that reject replays. `stretto.security.channels` has the layout.
+"""Encryption of single frames: the cipher, and the sequence numbers that reject replays. `stretto.security.channels` has the layout.
 
 The C extension has the same classes as the ones here, with the cipher of libcrypto. Both give and take the same bytes. `IN_C` says which
 are in use.
@@ -17,7 +17,7 @@ NUMBER_BYTES = 8
 HEADER_BYTES = START_BYTES + NUMBER_BYTES
 TAG_BYTES = 16
 OVERHEAD_BYTES = HEADER_BYTES + TAG_BYTES
-"""The size that a seal adds to a frame, in bytes."""
+"""The size that encryption adds to a frame, in bytes."""
 
 _NONCE_OFFSET = HEADER_BYTES - 12
 _WINDOW = 2_048
@@ -70,7 +70,7 @@ class PlainOpener:
         self._is_retired = False
 
     def open(self, sealed: bytes) -> bytes:
-        """The frame. Raises Refused if it came before, or was changed."""
+        """Decrypt a frame. Raises Refused if it was replayed or modified."""
         if len(sealed) < OVERHEAD_BYTES or self._is_retired:
             raise Refused("sealed frame that was changed")
         header = sealed[:HEADER_BYTES]

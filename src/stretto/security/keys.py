@@ -6,7 +6,7 @@ the ring by the client's role and name; so the members know every client's key w
     secret (generation) --derive("client", role, name)--> the client's secret
     secret (generation) --derive("members")-------------> the secret of frames between members
 
-A ring may hold several generations, so keys can be replaced while the cluster runs: members accept all of them, and seal with one.
+A ring may hold several generations, so keys can be replaced while the cluster runs: members accept all of them, and encrypt with one.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forb
     """The keys of the members.
 
     - `cluster`: tells rings apart, and is no secret;
-    - `secrets`: by generation; `used`: the generation that the members seal with;
+    - `secrets`: by generation; `used`: the generation that the members encrypt with;
     - `revoked`: the names of clients that are refused;
     - `made`: the names for which keys were made with this file. Members do not need them.
     """
@@ -71,7 +71,7 @@ class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forb
 
     @property
     def generation(self) -> int:
-        """The generation with which this file's owner seals."""
+        """The generation with which this file's owner encrypts."""
         return self.used
 
     @property
@@ -192,8 +192,8 @@ def cluster_apart(cluster: bytes) -> bytes:
 def rotated(ring: Keyring) -> tuple[Keyring, str]:
     """The ring after the next of three steps that replace its keys, and what has to be done after it.
 
-    The first adds a generation, the second uses it, the third removes the one before. So no member ever seals with keys that another member
-    lacks, if the ring is copied to all members after each step.
+    The first adds a generation, the second uses it, the third removes the one before. So no member ever encrypts with keys that another
+    member lacks, if the ring is copied to all members after each step.
     """
     newest = max(ring.secrets)
     if len(ring.secrets) == 1:

@@ -1,4 +1,4 @@
-"""The header of sealed frames, and refusals, which tell a node why it is not heard. Nodes without keys send refusals too."""
+"""The header of encrypted frames, and refusals, which give a rejected node the reason. Nodes without keys send refusals too."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ START_BYTES = 16
 
 TO_ONE, TO_ALL, BY_STREAM = 0, 1, 2
 WAYS = 3
-"""The ways of sealed frames: datagrams to one node, datagrams to all replicas, streams. Each has its own keys and numbers."""
+"""The number of ways, or kinds of channel: datagrams to one node, datagrams to all replicas, streams. Each has its own keys and numbers."""
 
 CHALLENGE, INTRODUCTION, REFUSAL, QUESTION = 3, 4, 5, 6
 
@@ -23,7 +23,7 @@ ALL: Address = -1
 
 
 class Why(IntEnum):
-    """Why a node is not heard."""
+    """The reason why a node is rejected."""
 
     NO_KEYS = 0
     OTHER_CLUSTER = 1
@@ -51,7 +51,7 @@ _TEXTS = {
 
 
 def start_of(kind: int, cluster: bytes, process: bytes) -> bytes:
-    """The first bytes of a frame, or of one of the messages between seals."""
+    """The first bytes of a frame, or of a handshake message."""
     return MAGIC + bytes((VERSION, kind)) + cluster + process
 
 

@@ -33,13 +33,13 @@ _QUESTION_NS = 250_000_000
 """The shortest time between two liveness checks of a member's process, in nanoseconds."""
 
 _QUESTIONS = 3
-"""The least number of consecutive liveness checks that a process leaves unanswered before it counts as ended."""
+"""The minimum number of consecutive liveness checks that a process leaves unanswered before it counts as exited."""
 
 _SILENCE_NS = 3_000_000_000
-"""The shortest silence after which a process counts as ended, in nanoseconds."""
+"""The shortest silence after which a process counts as exited, in nanoseconds."""
 
 _OVERLAP_NS = 1_000_000_000
-"""The longest time for which a member's process may still be heard after its replacement, in nanoseconds."""
+"""The longest time for which frames of a member's process may still arrive after its replacement, in nanoseconds."""
 
 
 class _Claim(IntEnum):
@@ -50,7 +50,7 @@ class _Claim(IntEnum):
 
 
 class Verdict(Enum):
-    """What becomes of a process that wants to be heard as a member. The value says why it is not heard."""
+    """The decision on a process that claims to be a member. The value is the reason for a rejection."""
 
     HEARD = ""
     OTHER_CLUSTER = "it has a different cluster ID, as a restored backup does; give that cluster another name and other keys"
@@ -64,8 +64,10 @@ class Verdict(Enum):
 
 @dataclass
 class Holder:
-    """The process that is heard as a member. `heard_ns`: when it last spoke; `unanswered`: the liveness checks since then, the last one at
-    `asked_ns`.
+    """The process that is accepted as a member.
+
+    `heard_ns`: the time of its last contact; `unanswered`: the liveness checks since then, the last
+    one at `asked_ns`.
     """
 
     process: bytes
@@ -106,7 +108,7 @@ class MemberTable:
         self.own_cluster_id = b""
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last cluster ID received from its listed endpoint
-        self._rivals: dict[int, _Rival] = {}  # by place
+        self._rivals: dict[int, _Rival] = {}  # by endpoint
         self._former_life = b""  # the cluster ID before the last change of members
 
     @property
@@ -125,7 +127,7 @@ class MemberTable:
         self.holders.clear()
 
     def judge(self, member: Address, new: Holder) -> Verdict:
-        """Decide whether to hear a process that has proved its place. If it is heard, it becomes the member's holder."""
+        """Decide whether to accept a process that has proved its endpoint. If it is accepted, it becomes the member's holder."""
         if new.life and new.place == self.listed(member):
             self._named[member] = new.life
         holder, claim = self.holders.get(member), self._claim(member, new)
@@ -154,12 +156,12 @@ class MemberTable:
         return rival.is_surplus
 
     def surplus(self, now_ns: int) -> list[tuple[Address, int]]:
-        """The member and the place of each process that still asks, and is refused as SURPLUS. Any thread may call this."""
+        """The member and the endpoint of each process that still asks, and is refused as SURPLUS. Any thread may call this."""
         rivals = self._rivals.copy().items()
         return [(rival.member, place) for place, rival in rivals if rival.is_surplus and now_ns - rival.heard_ns < _SILENCE_NS]
 
     def unlisted(self, now_ns: int) -> list[tuple[Address, int]]:
-        """Each member that is heard at another place than its listed one, with that place. Any thread may call this."""
+        """Each member that sends from another endpoint than its listed one, with that endpoint. Any thread may call this."""
         heard = [(member, holder.place) for member, holder in self.holders.copy().items() if now_ns - holder.heard_ns < _SILENCE_NS]
         return [(member, place) for member, place in heard if place != self.listed(member)]
 
@@ -171,12 +173,12 @@ class MemberTable:
         return _Claim.NONE if holder.life else _Claim.NO_CLUSTER_ID
 
     def hear(self, member: Address, now_ns: int) -> None:
-        """Note that the member's holder has been heard."""
+        """Record a reply from the member's holder."""
         if (holder := self.holders.get(member)) is not None:
             holder.heard_ns, holder.unanswered = now_ns, 0
 
     def is_to_be_asked(self, member: Address, now_ns: int) -> bool:
-        """Whether a liveness check of the holder is due. If so, it counts as unanswered until the holder is heard again."""
+        """Whether a liveness check of the holder is due. If so, it counts as unanswered until the holder replies."""
         holder = self.holders[member]
         if now_ns - holder.asked_ns < _QUESTION_NS:
             return False

@@ -1,4 +1,4 @@
-"""Texts that are sealed with a key of their own, which seals nothing else."""
+"""Encryption with single-use keys, which allow a fixed nonce."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def seal_once(key: bytes, text: bytes, shown: bytes = b"") -> bytes:
 
 
 def open_once(key: bytes, sealed: bytes, shown: bytes = b"") -> bytes:
-    """The text. Raises Refused if it was sealed with another key, or changed."""
+    """Decrypt a text. Raises Refused if it was sealed with another key, or changed."""
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 

@@ -1,1 +1,1 @@
-"""What a replica keeps on disk: the file layout, and the store over a directory of files. Pure: the caller passes the files in."""
+"""A replica's storage: the file layout, and the store over a directory of files. Pure: the caller passes the files in."""

@@ -5,7 +5,7 @@
     length (4 bytes) and record (MessagePack), again and again
     0 (4 bytes), and a digest of all before it (BLAKE2b, 32 bytes)
 
-The records are those that a replica has on disk: the pieces of a checkpoint, and the entries after it.
+The records are those that a replica has on disk: the chunks of a checkpoint, and the entries after it.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class BackupWriter:
         self.begin()
 
     def begin(self) -> None:
-        """Begin anew: forget the records so far."""
+        """Start over: discard the records so far."""
         with self._failing():  # both write what is buffered
             self._stream.seek(0)
             self._stream.truncate()

@@ -17,7 +17,7 @@ REPAIR = (
 
 
 class StorageFailure(StrettoError):
-    """The directory could not be read, written or synced, so the content of the disk is unknown. The process must end without a retry."""
+    """The directory could not be read, written or synced, so the content of the disk is unknown. The process must exit without a retry."""
 
 
 class NoSpace(StorageFailure):

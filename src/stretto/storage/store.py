@@ -212,7 +212,7 @@ class Store:
 
     @property
     def written(self) -> int:
-        """How much was ever written and is durable, as a number that only rises: the generation and the end of the present segment."""
+        """The write counter, a monotonic measure of durable writes: the generation and the end of the current segment."""
         return self._generation << _END_BITS | self._synced
 
     @property

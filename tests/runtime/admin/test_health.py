@@ -1,4 +1,4 @@
-"""Situations in which no call completes, on real processes: status, pages, metrics and dashboard all say so, for the same reasons."""
+"""Situations in which no call completes, on real processes: status, HTTP endpoints, metrics and dashboard all say so, for the same reasons."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ KV = "stretto.apps.kv:KeyValueStore"
 
 
 def page(config, address, path):
-    """The status and the text of a member's page."""
+    """The status and the text of a member's HTTP response."""
     host, port = config.http.place(config.members[address].port)
     host = config.members[address].host if host == "0.0.0.0" else host
     try:
@@ -62,7 +62,7 @@ def call_until(ended, client):
 
 
 def everyone_says(cluster, kind, capsys, asked=0):
-    """Whether all places say that no call completes, and for this reason. `asked`: the member whose pages are read."""
+    """Whether all outputs say that no call completes, and for this reason. `asked`: the member whose HTTP endpoints are read."""
     config = cluster.config
     capsys.readouterr()
     places = {}

@@ -1,4 +1,4 @@
-"""What metrics mean, in words."""
+"""Roles, warnings and exit statuses that are derived from metrics."""
 
 from __future__ import annotations
 

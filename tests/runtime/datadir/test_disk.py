@@ -1,4 +1,4 @@
-"""Durability: a message leaves only after the records that it depends on are on disk, and a disk failure ends the process."""
+"""Durability: a message leaves only after the records that it depends on are on disk, and a disk failure stops the process."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def test_a_message_leaves_only_after_earlier_records_are_on_disk(play: Play, syn
 
 
 class Hint(Message, frozen=True, array_like=True, tag=41, gc=False):
-    """A record on which nothing rests."""
+    """A record on which no promise depends."""
 
     is_hint: ClassVar[bool] = True
     number: int
@@ -426,7 +426,7 @@ SINGLE: dict[str, Any] = {"protocol": "unreplicated", "durability": "disk"}
 
 
 def until_it_ends(cluster: Processes, value: bytes) -> dict[bytes, bytes]:
-    """Store one value after the other until the replica has ended. Returns what was acknowledged."""
+    """Store one value after the other until the replica has exited. Returns what was acknowledged."""
     stored: dict[bytes, bytes] = {}
     with stretto.connect(cluster.config) as client:
         store = client.service(KeyValueStore)
@@ -569,7 +569,7 @@ def test_what_an_observer_wrote_counts_only_if_it_became_a_member(became: str, t
 
 
 def test_a_file_is_written_late_if_no_spare_descriptor_helps(tmp_path, monkeypatch):
-    """Other threads take the room that the spares leave, or the limit was lowered beneath them."""
+    """Other threads take the slots that the spares leave, or the limit was lowered beneath them."""
     files, refusals, opening = DirectoryFiles(tmp_path), iter(range(7)), os.open
     files.replace("log", [b"a"])
 

@@ -1,4 +1,4 @@
-"""A full disk ends no replica: it gives up its ballast, then takes only small requests, and then waits for room."""
+"""A full disk stops no replica: it releases its ballast, then accepts only small requests, and then waits for room."""
 
 import asyncio
 import errno
@@ -63,7 +63,7 @@ def small_disks(tmp_path):
 
 
 def fill(directory):
-    """Take all room that is free."""
+    """Fill all free space."""
     with (directory / "filler").open("ab", buffering=0) as file, suppress(OSError):
         while True:
             file.write(bytes(4_096))
@@ -122,7 +122,7 @@ def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path,
 
 
 def test_the_ballast_is_allocated_in_small_pieces(tmp_path, monkeypatch):
-    """Btrfs frees none of a piece when the file is cut within it."""
+    """Btrfs frees no part of a chunk when the file is truncated within it."""
     sizes, take = [], Ballast._take
     monkeypatch.setattr(Ballast, "_take", lambda ballast, size: sizes.append(size) or take(ballast, size))
     descriptor = os.open(tmp_path, os.O_RDONLY)
@@ -351,7 +351,7 @@ def put_jobs_until_refused(client, size):
 @pytest.mark.thorough
 @pytest.mark.parametrize(("megabytes", "size"), [(2, 20_000), pytest.param(20, 60_000, marks=pytest.mark.thorough)])
 def test_a_queue_is_drained_on_full_disks(tmp_path, small_disks, megabytes, size):
-    """Nobody makes room, and no checkpoint is due by the number of operations."""
+    """Nobody frees space, and no checkpoint is due by the number of operations."""
     for index in range(3):
         small_disks(f"replica-{index}.data", megabytes)
     config = local_config(3, protocol="adaptive", durability="disk", service="stretto.batteries.queues:Queues")

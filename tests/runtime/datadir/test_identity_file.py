@@ -1,4 +1,4 @@
-"""The identity of a replica without a disk: one start line serves for the first start and for every later one."""
+"""The identity of a replica without a disk: one command line works for the bootstrap and for every restart."""
 
 from __future__ import annotations
 

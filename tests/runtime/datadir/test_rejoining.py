@@ -1,4 +1,4 @@
-"""What a removed member does with its data when it becomes a member again."""
+"""The data of a removed member that rejoins."""
 
 from contextlib import closing
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Directories that were restored from an old copy, on real processes."""
+"""Stale data directories, on real processes."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def restore(cluster: LocalCluster, index: int, copy: Path) -> None:
 
 
 def others_know(cluster: LocalCluster, index: int) -> bool:
-    """Whether the others have been told how much a replica has written by now."""
+    """Whether the others have received a replica's current write counter."""
     metrics = [state["metrics"] or {} for state in cluster.status()]
     told = [known.get("written_by_others", {}).get(str(index)) for member, known in enumerate(metrics) if member != index]
     return told == [metrics[index].get("written")] * 2

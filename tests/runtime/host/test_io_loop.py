@@ -1,4 +1,4 @@
-"""The turn in C and the turn in Python give a node the same input, send the same bytes, and count the same."""
+"""The I/O loops in C and in Python give a node the same input, send the same bytes, and count the same."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_bad_datagrams_are_heard_and_refused_alike():
 
 @pytest.mark.parametrize(("member", "multicast", "most_messages"), [(0, False, None), (0, True, 3), (None, False, 1), (None, True, None)])
 def test_the_same_bytes_leave(member, multicast, most_messages):
-    """For the node itself, for many clients, for nodes without a place, and of all sizes around that of a datagram."""
+    """For the node itself, for many clients, for nodes without an endpoint, and of all sizes around that of a datagram."""
     config = local_config(3, multicast=multicast)
 
     def scenario(rig, rng):
@@ -169,7 +169,7 @@ class Peer:
 
 
 def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
-    """Frames come as they were sealed, changed, cut, twice, from another place, in another's name, and unsealed."""
+    """Frames come as they were sealed, changed, cut, twice, from another endpoint, in another's name, and unencrypted."""
     write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
 
@@ -332,5 +332,5 @@ def test_wrong_use_raises():
             call()
     wire.send(1, Note(1))
     for receivers in ((), (socket.socket,), (lambda: [b""],)):
-        with pytest.raises(AttributeError):  # it has no owner to tell
+        with pytest.raises(AttributeError):  # it has no owner to notify
             wire.run_iteration(receivers)

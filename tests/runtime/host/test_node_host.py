@@ -309,7 +309,7 @@ def test_a_burst_larger_than_one_call_arrives_completely(play: Play) -> None:
 
 @pytest.mark.parametrize("turns", range(6))
 def test_a_closed_node_gets_nothing_from_a_connection_that_was_being_accepted(play: Play, turns: int) -> None:
-    """It would set its timers again, and upkeep would look at closed sockets for as long as they run."""
+    """It would set its timers again, and the network monitor would check closed sockets for as long as they run."""
 
     async def scenario(hosting: Hosting) -> None:
         replica = hosting.replica(1)

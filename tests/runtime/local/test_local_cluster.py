@@ -58,7 +58,7 @@ def test_one_replica_is_restarted(tmp_path: Path, durability: str) -> None:
 
 @pytest.mark.thorough
 def test_two_replicas_are_replaced_at_once(tmp_path: Path) -> None:
-    """Each is a member of its new place afterwards, and starts there again."""
+    """Each is a member at its new address afterwards, and starts there again."""
     cluster = LocalCluster.create(tmp_path, loopback_config(5, "adaptive", NULL, durability="disk"))
     try:
         cluster.start()

@@ -1,4 +1,4 @@
-"""A peer may leave at any moment of a large message. No exception may reach the event loop, since a replica ends for that."""
+"""A peer may leave at any moment of a large message. No exception may reach the event loop, since a replica exits for that."""
 
 import asyncio
 import socket

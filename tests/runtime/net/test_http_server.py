@@ -1,4 +1,4 @@
-"""The small HTTP server: what it answers, and that slow readers and junk do not stop it."""
+"""The small HTTP server: its responses, and that slow readers and junk do not stop it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def serve() -> Iterator[Callable[..., WebServer]]:
 
 
 def get(connection: HTTPConnection, path: str = "/a", **headers: str) -> tuple[int, bytes]:
-    """The status and the content of a page."""
+    """The status and the content of a response."""
     connection.request("GET", path, headers=headers)
     answer = connection.getresponse()
     return answer.status, answer.read()

@@ -1,4 +1,4 @@
-"""A replica that can open no file while the members change waits for files, and does not end."""
+"""A replica that can open no file while the members change waits for files, and does not exit."""
 
 import resource
 import shutil
@@ -20,7 +20,7 @@ def test_it_goes_on_with_the_new_members_when_it_has_files_again(tmp_path, clust
     shutil.rmtree(cluster.data[2])
     pid = cluster.pid_files[1].pid()
     limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
-    resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))  # not even a file that it closes makes room
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))  # not even a file that it closes frees a descriptor
     with ThreadPoolExecutor(1) as thread:
         replacing = thread.submit(cluster.replace, 2)
         wait_for(lambda: "going on with other members failed" in cluster.logs[1].read_text() or cluster.state(1) != "running", "no change")

@@ -1,4 +1,4 @@
-"""The files of a running cluster are edited, rightly or by mistake. Calls go on, and the pages say what is true."""
+"""The files of a running cluster are edited, rightly or by mistake. Calls go on, and the HTTP endpoints stay accurate."""
 
 import asyncio
 import json
@@ -131,7 +131,7 @@ def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints(
 
 
 def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkeypatch):
-    """The side of an observer that answers reads and questions is such a member."""
+    """The side of an observer that answers reads and admin requests is such a member."""
     monkeypatch.setattr("stretto.runtime.host.network_monitor._AGAIN_NS", 10**7)
     monkeypatch.setattr("stretto.runtime.host.network_monitor._LOOKUPS_NS", 10**7)
     write_keys(file := tmp_path / "ring", ring := new_keyring())

@@ -1,4 +1,4 @@
-"""Tripwires on real sockets: one notice for a process that has ended, and none for anything else."""
+"""The exit detector on real sockets: one notification for a process that has exited, and none for anything else."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_a_leader_is_replaced_where_no_timeout_would_pass(tmp_path, protocol, nu
         with stretto.connect(cluster.file) as client:
             store = client.service(KeyValueStore)
             store.put(b"key", b"value")
-            time.sleep(1)  # the tripwires to members that started late
+            time.sleep(1)  # the exit detector's connections to members that started late
             for address in (0, 3) if config.sequencers else (0,):
                 cluster.pid_files[address].signal(number)
                 assert cluster.pid_files[address].wait(30)

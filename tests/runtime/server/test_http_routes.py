@@ -1,4 +1,4 @@
-"""What members answer over HTTP, read by Prometheus' own parser and by a real Prometheus; and the files in deploy/ that use it."""
+"""The members' HTTP endpoints, read by Prometheus' own parser and by a real Prometheus; and the files in deploy/ that use them."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 def get(config: ClusterConfig, index: int, path: str) -> tuple[int, str]:
-    """The status and the content of a replica's page."""
+    """The status and the content of a replica's HTTP response."""
     assert config.http is not None
     host, port = config.http.place(config.members[index].port)
     try:
@@ -84,7 +84,7 @@ def get(config: ClusterConfig, index: int, path: str) -> tuple[int, str]:
 
 
 def await_page(config, path, status, text):
-    """Wait until replica 0 has a page with this status, which contains the text."""
+    """Wait until replica 0 sends a response with this status, which contains the text."""
 
     def has_it():
         with suppress(OSError):
@@ -304,7 +304,7 @@ def test_an_observer_that_has_an_old_state_or_should_be_a_member_is_not_ready(ag
 
 
 def test_a_member_that_observes_because_its_address_is_spelled_differently_is_not_ready(tmp_path):
-    """Otherwise restarts that wait for this page would turn all members into observers."""
+    """Otherwise restarts that wait for this endpoint would turn all members into observers."""
     config = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)
     LocalCluster.create(tmp_path, config)
     command = [sys.executable, "-m", "stretto", "replica", "--config", "cluster.toml", "--at", f"localhost:{config.replicas[0].port}"]

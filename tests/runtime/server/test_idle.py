@@ -1,4 +1,4 @@
-"""An idle cluster of real processes rests. `pytest -s --thorough` shows how often each replica wakes."""
+"""An idle cluster of real processes becomes quiescent. `pytest -s --thorough` shows how often each replica wakes."""
 
 from __future__ import annotations
 

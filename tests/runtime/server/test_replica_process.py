@@ -1,4 +1,4 @@
-"""A replica as a process: how it starts, answers, logs and ends."""
+"""A replica as a process: how it starts, answers, logs and exits."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ class Tally(Service):
 def test_an_upgrade_that_failed_is_mended_in_the_version_after_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All replicas execute their logs again with the mended code, and what was answered after the failure stays true."""
+    """All replicas execute their logs again with the fixed code, and what was answered after the failure stays true."""
     upgrades = {1: "pass", 2: 'self.count["missing"] *= 10', 3: 'if self.version == 2: raise ValueError\n        self.count["a"] *= 10'}
     for version, upgrade in upgrades.items():
         (tmp_path / str(version)).mkdir()

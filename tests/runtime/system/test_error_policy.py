@@ -1,4 +1,4 @@
-"""What ends a process, and what ends only itself: each of the things that may fail around a node fails here."""
+"""Fatal and non-fatal errors: each component around a node is made to fail."""
 
 import asyncio
 import signal
@@ -22,7 +22,7 @@ CONFIG = local_config(3)
 
 
 class Full(OSError):
-    """The system has no room."""
+    """The system is out of resources."""
 
     def __init__(self, *_):
         super().__init__(24, "Too many open files")

@@ -1,4 +1,4 @@
-"""The kernel's word on its clock."""
+"""The kernel's estimate of its clock's error."""
 
 from __future__ import annotations
 

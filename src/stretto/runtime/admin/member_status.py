@@ -200,7 +200,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     # Network
 
     cut_off_s: float = 0.0
-    """The time since a follower last heard its leader, or a leader a majority."""
+    """The time since a follower last had contact with its leader, or a leader with a majority."""
     unresponsive: tuple[int, ...] = ()
     """The replicas that its failure detector suspects."""
     datagram_peers: tuple[int, ...] = ()

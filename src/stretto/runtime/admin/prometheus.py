@@ -1,4 +1,4 @@
-"""The metrics of a member as Prometheus reads them. Names are stable: what is in the table here stays, with its meaning."""
+"""Prometheus exposition of a member's metrics. The names and meanings in `METRICS` are stable."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def _lines(metric: Metric, values: dict[str, Any]) -> Iterator[str]:
 
 
 def _at(value: Any, keys: str) -> Any:
-    """What these keys lead to; None if it is not there."""
+    """The value at this dotted path; None if it is missing."""
     for key in filter(None, keys.split(".")):
         value = value.get(key) if isinstance(value, dict) else None
     return value

@@ -3,10 +3,10 @@
 It has room for one more copy of the data, so that a checkpoint can be written on a full disk; only a checkpoint frees what was deleted.
 Beyond that it has a *reserve*, from which the log goes on:
 
-    three quarters of it are left   the replica takes all requests
-    less than that                  it takes only small requests, such as those that delete: the less is left, the smaller
-    less than an eighth             it takes none; the rest is for what replicas agree on besides
-    no ballast at all               whatever has to be written waits until there is room
+    three quarters of it are left   the replica accepts all requests
+    less than that                  it accepts only small requests, such as those that delete: the less is left, the smaller
+    less than an eighth             it accepts none; the rest is for the protocol's own records
+    no ballast at all               writes wait for free space
 
 Room that is free again becomes ballast again. The file holds no data. A copy of the directory may leave it out.
 """
@@ -51,7 +51,7 @@ _BLOCK_BYTES = 4_096
 _AGAIN_S = 1.0
 """The time until a write that found no room is tried again, in seconds."""
 _NAP_S = 0.02
-"""The longest time, in seconds, until a wait for room notices that the process should end."""
+"""The longest time, in seconds, until a wait for room notices that the process should exit."""
 _LOOKS = 60
 """The number of consecutive checks, one a second, that must find twice the reserve free before the disk no longer counts as full."""
 
@@ -95,7 +95,7 @@ class Ballast:
 
     @property
     def _left(self) -> int:
-        """What is left of the reserve, in bytes. Negative if there is not even room for a copy."""
+        """The remaining reserve, in bytes. Negative if there is not even room for a copy."""
         return self._size - self._copy
 
     def hold(self, data_bytes: int) -> None:
@@ -122,7 +122,7 @@ class Ballast:
                 self._changing.release()
 
     def look(self) -> None:
-        """Take room that is free again. To be called once a second while room is scarce and no compaction runs."""
+        """Refill the ballast from newly freed space. To be called once a second while room is scarce and no compaction runs."""
         with self._changing:
             self._refill()
             self._looks = self._looks + 1 if self.room_bytes is None and self.free_bytes() >= 2 * self._reserve else 0
@@ -131,7 +131,7 @@ class Ballast:
                 self._log.info("the disk is not full any more", extra={"details": self._details()})
 
     def _refill(self) -> None:
-        """Take as much of the missing room as the disk has, piece by piece: Btrfs frees what one call has allocated only as a whole."""
+        """Allocate as much of the missing room as the disk has, in chunks: Btrfs frees what one call has allocated only as a whole."""
         step = self._reserve // _PIECE + _BLOCK_BYTES
         try:
             while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
@@ -242,7 +242,7 @@ class Ballast:
             sleep(_NAP_S)
 
     def end(self) -> None:
-        """Stop waiting for room, because the process is ending. A signal handler may call this."""
+        """Stop waiting for room, because the process is stopping. A signal handler may call this."""
         self._ends = True
 
     def metrics(self) -> dict[str, Any] | None:
@@ -264,7 +264,7 @@ class Ballast:
 
 
 def _advice(room_bytes: int | None) -> str:
-    """What an operator can do, and which requests are taken."""
+    """The remedy for a full disk, and the current restriction on requests."""
     if room_bytes == 0:
         return "free up space; refusing all requests"
     return "delete data, or free up space" + ("" if room_bytes is None else "; accepting only small requests")

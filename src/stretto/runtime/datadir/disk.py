@@ -43,7 +43,7 @@ _LONGEST_GATHERING_NS = 50_000_000
 _THREAD_AGAIN_S = 1.0
 """The delay before retrying to start a thread, in seconds."""
 _AGAIN_S = 1.0
-"""The time between two looks at a full disk, in seconds."""
+"""The time between two checks of a full disk, in seconds."""
 _ASK_NS = 60_000_000_000
 """The time between two compactions on a full disk that still takes all requests, in nanoseconds."""
 _TRIES = 60
@@ -51,7 +51,7 @@ _TRIES = 60
 _MORE = 1.1
 """The free space needed for a retry, as a multiple of the bytes that the failed attempt had written."""
 _FILES_S = 5.0
-"""The time between two looks whether another program has deleted files, in seconds."""
+"""The time between two checks whether another program has deleted files, in seconds."""
 _HINTS_NS = 1_000_000_000
 """The time after the last sync until hints are synced alone, in nanoseconds."""
 
@@ -100,7 +100,7 @@ class Disk:
         self.persist = self._store.append
 
     def compact(self, records: Sequence[Message]) -> None:
-        """See `Store.compact`."""
+        """Schedule the replacement of all earlier records by these; see `Store.compact`."""
         self._store.compact(records)
 
     def discard(self) -> None:
@@ -217,7 +217,7 @@ class Disk:
 
     @property
     def written(self) -> int:
-        """How much was ever written into the directory and is durable, as a number that only rises."""
+        """The write counter: a monotonic measure of the durable writes to this directory."""
         return self._store.written
 
     @property
@@ -264,7 +264,7 @@ class Disk:
         self._is_given_up = True
 
     def _look_after_files(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Write again what another program has deleted or cut, such as a clean-up of old files. The state is still in memory.
+        """Rewrite files that another program has deleted or truncated, such as a clean-up of old files. The state is still in memory.
 
         Also write the hints of a replica that sends nothing.
         """

@@ -1,4 +1,4 @@
-"""The last epoch that a replica has heard of: a small file beside its data, so that one start line serves in all epochs."""
+"""The epoch file: the last membership that a replica knows, stored beside its data so that one command line works in all epochs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MAX_FIRST_MEMBERS = 255
 
 
 class LastEpoch(msgspec.Struct, frozen=True):
-    """What the file says: the members, and the incarnation in which the replica left the epoch before.
+    """The content of the file: the members, and the incarnation in which the replica left the epoch before.
 
     `owner`: the cluster digest and replica index with which the directory's data was first marked; None without data. `place`: the
     replica's own address, as `membership` has it.
@@ -52,7 +52,7 @@ def _with_checksum(fields: bytes) -> bytes:
 
 
 def read_epoch(directory: Path) -> LastEpoch | None:
-    """What the file in `directory` says; None if there is none. Raises ConfigurationError if it is damaged."""
+    """Read the file in `directory`; None if there is none. Raises ConfigurationError if it is damaged."""
     file = directory / EPOCH
     try:
         content = file.read_bytes()

@@ -29,7 +29,7 @@ _ENTRY_BYTES = 4_096
 _SPARES = 4
 """The number of spare descriptors kept for opening files: a new segment, a checkpoint, and their replacements."""
 _FILES_PATIENCE_NS = 30_000_000_000
-"""The longest wait until a file can be opened, in nanoseconds. Then the replica ends, which frees its files."""
+"""The longest wait until a file can be opened, in nanoseconds. Then the replica exits, which frees its files."""
 _FILES_AGAIN_S = 0.02
 """The time between two attempts during that wait, in seconds."""
 _UNFINISHED = ".unfinished"
@@ -113,7 +113,7 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryFiles(ReadOnlyDirectory):
     """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
 
-    Files are reached through the directory's descriptor, so it stays in use if it is renamed, until another directory takes its place.
+    Files are reached through the directory's descriptor, so it stays in use if it is renamed, until another directory takes its path.
     If it is deleted, it is made again.
 
     `ballast` releases room for writes when the disk is full.
@@ -169,9 +169,10 @@ class DirectoryFiles(ReadOnlyDirectory):
                 self._spares.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
     def _with_file(self, opening: Callable[[], _T]) -> _T:
-        """See ReadOnlyDirectory. At the limit of open files, a spare descriptor is closed to make room.
+        """At the limit of open files, close a spare descriptor and retry.
 
-        Another thread may take that room first. When no such descriptor is left, this waits until files can be opened again.
+        Another thread may take the freed slot first. When no spare is left, this waits until files
+        can be opened again.
         """
         deadline_ns = monotonic_ns() + _FILES_PATIENCE_NS
         try:
@@ -276,7 +277,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                     self.remove(other)
 
     def remove(self, name: str) -> None:
-        """See `Files`. Another program may have deleted the file already."""
+        """Remove a file, unless another program has deleted it already."""
         self._sizes.pop(name, None)
         with self._failing("cannot be removed", name):
             with suppress(FileNotFoundError):

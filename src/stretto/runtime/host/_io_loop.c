@@ -1,14 +1,15 @@
-/* The turn of a node: the class PlainWire of stretto.runtime.host.io_loop, method by method.
+/* The I/O loop of a node: the class PlainWire of stretto.runtime.host.io_loop, method by method.
  *
  * The difference is in `take_datagram` and `pack`. They do what is the same for every protocol and every message, and leave all else to the
- * wire's owner, untouched. C decides nothing about who is heard, and keeps no keys: it asks the present SecureChannels in each burst.
+ * wire's owner, untouched. C decides nothing about which senders are accepted, and keeps no keys: it asks the present SecureChannels in
+ * each burst.
  */
 #include "_io_loop.h"
 
 #define EXPECTED 12 /* bytes that the frames of all nodes of a cluster begin with; then comes the sender (stretto.core.framing) */
 #define BODY 20     /* where the array of messages begins */
 #define HEADER 23   /* where its first message begins */
-#define WAY_AT 3    /* in a sealed frame: its way, and the process that it comes from (stretto.security.channels) */
+#define WAY_AT 3    /* in an encrypted frame: its way, and the process that it comes from (stretto.security.channels) */
 #define PROCESS_AT 8
 #define PROCESS_BYTES 8
 #define MESSAGES_A_BURST 1024
@@ -50,7 +51,7 @@ tell_owner(Wire *self, PyObject *name)
     return status;
 }
 
-/* A step of the usual case has not worked. The owner does it again, and knows what to say: returns 0, unless the process is to end. */
+/* A step of the fast path has failed. The owner repeats it and reports the error. Returns 0, unless the process must exit. */
 static int
 unusual(void)
 {
@@ -60,7 +61,7 @@ unusual(void)
     return 0;
 }
 
-/* What the usual case needs for one call of a receiver, or for one flush: `Framing.parts`, and `SecureChannels.parts` if there are keys. */
+/* The fast path's inputs for one call of a receiver, or for one flush: `Framing.parts`, and `SecureChannels.parts` if there are keys. */
 typedef struct {
     PyObject *of_framing, *of_channels;                                      /* these own the others */
     PyObject *header, *decode, *encode, *peers, *sealers, *recent, *repeated;
@@ -175,7 +176,7 @@ take_frame(Wire *self, const Parts *parts, PyObject *frame, PyObject *source, Py
     return status;
 }
 
-/* Open a datagram of a known process, if it comes from its place by a way that was used before. NULL leaves its number unused. */
+/* Open a datagram of a known process, if it comes from its endpoint by a way that was used before. NULL leaves its number unused. */
 static PyObject *
 open_sealed(const Parts *parts, PyObject *source, PyObject *sealed, PyObject **peer)
 {
@@ -351,7 +352,7 @@ add_datagrams(PyObject *datagrams, PyObject *endpoint, PyObject *frames)
     return 0;
 }
 
-/* Where another node is; NULL for this node, and for one whose endpoint is unknown. */
+/* The endpoint of another node; NULL for this node, and for one whose endpoint is unknown. */
 static PyObject *
 endpoint_of(Wire *self, PyObject *node)
 {
@@ -460,7 +461,7 @@ flush(Wire *self)
     return status;
 }
 
-/* The turn */
+/* The loop iteration */
 
 static int
 drop_messages(Wire *self)

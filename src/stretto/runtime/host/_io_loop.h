@@ -1,4 +1,4 @@
-/* The fields of a wire, and how Python makes one and reaches them. What a wire does is in _io_loop.c. */
+/* The fields, constructor and accessors of a wire. Its methods are in _io_loop.c. */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <structmember.h>
@@ -28,7 +28,7 @@ typedef struct {
     char in_burst, stopped;
 } Wire;
 
-/* What is taken from Python once: the names of attributes, `stretto.security.layout.ALL`, and `stretto.runtime.system.histogram.BOUNDS_NS`. */
+/* Cached at import: attribute names, `stretto.security.layout.ALL`, and `stretto.runtime.system.histogram.BOUNDS_NS`. */
 
 #define NAMES(X)                                                                                                                          \
     X(request_iteration) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \

@@ -1,4 +1,4 @@
-"""An operator who begins a cluster, on real sockets: see `stretto.core.bootstrap`."""
+"""The client side of `stretto begin`, which bootstraps a cluster over real sockets; see `stretto.core.bootstrap`."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.sockets import open_client_sockets
 
 LISTEN_S = 3.0
-"""The time for which all replicas must have been without state, in seconds. A running cluster speaks to each member twice a second."""
+"""The time for which all replicas must have been without state, in seconds. A running cluster contacts each member twice a second."""
 _PAUSE_S = 0.005
-"""The time between two looks at the answers, in seconds."""
+"""The interval at which replies are checked, in seconds."""
 
 
 def begin(
     config: ClusterConfig, *, lost: bool = False, listen_s: float = 0, timeout_s: float = 30, tell: Callable[[str], None] | None = None
 ) -> str:
-    """Tell all replicas to begin a new cluster, if none has state. Returns the backup with which they do, in words; empty for none.
+    """Bootstrap a new cluster, if no replica has state. Returns a description of the backup that it restores; empty for none.
 
     `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for answers, in seconds. `tell` is called with a line of progress.
 
-    Raises StrettoError with the reason if nothing begins, and ClusterUnavailable if a replica does not answer.
+    Raises StrettoError with the reason if the bootstrap is refused, and ClusterUnavailable if a replica does not answer.
     """
     require_admin(config, "begin a cluster")
     deadline = monotonic() + listen_s + timeout_s

@@ -1,4 +1,4 @@
-"""The starts of a node's bursts, and all cases of their input and output. `stretto.runtime.host.io_loop` has the loop that runs them.
+"""Starts a node's bursts, and handles the general case of their input and output. `stretto.runtime.host.io_loop` runs them.
 
 A readable socket, a timer, a frame from a stream and a call from outside each make a burst. The node's messages leave at its end.
 """
@@ -88,16 +88,16 @@ class Bursts:
         self.group_receiver = None if sockets.group is None else receivers[0]
 
     def turns(self) -> list[tuple[socket.socket, Callable[[], None]]]:
-        """Each socket, and what to call when it is readable."""
+        """Each socket, with its callback for when it is readable."""
         return list(zip(self._readable, [self.wire.on_multicast_readable, self.wire.turn][-len(self._readable) :], strict=True))
 
     @property
     def is_deaf(self) -> bool:
-        """Whether the sockets fail again and again, so that the node needs others."""
+        """Whether receiving keeps failing, so that the sockets must be reopened."""
         return self.wire.unreadable >= _UNREADABLE
 
     def serve(self) -> None:
-        """Wait for datagrams on all sockets. If the system has no room for that now, the network monitor tries it again."""
+        """Wait for datagrams on all sockets. If the system lacks resources for that now, the network monitor tries it again."""
         for sock, turn in self.turns():
             if sock in self._served:
                 continue
@@ -121,7 +121,7 @@ class Bursts:
         self._transport.close()
 
     def move(self, sockets: NodeSockets) -> None:
-        """Go on with other sockets; the former ones are closed. The node keeps its address. Must not be called during a burst."""
+        """Switch to other sockets; the former ones are closed. The node keeps its address. Must not be called during a burst."""
         self._leave_sockets()
         self._use(sockets)
         self._transport.reopen(sockets)
@@ -135,7 +135,7 @@ class Bursts:
         self.request_iteration()
 
     def close(self) -> None:
-        """Take no more turns, and close the transport."""
+        """Run no more turns, and close the transport."""
         self._leave_sockets()
         if self._due is not None:
             self._due.cancel()
@@ -153,7 +153,7 @@ class Bursts:
     # Failures
 
     def call_node(self, call: Callable[..., object], *arguments: Any) -> None:
-        """Call into the node. An exception ends the process: after a bug, any message could be wrong."""
+        """Call into the node. An exception stops the process: after a bug, any message could be wrong."""
         try:
             call(*arguments)
         except Exception as error:
@@ -169,7 +169,7 @@ class Bursts:
         self._transport.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
 
     def on_send_error(self, error: Exception) -> None:
-        """See `WireOwner`. There is no retry: it would deliver the node's messages to itself twice."""
+        """Report the error. There is no retry: it would deliver the node's messages to itself twice."""
         if isinstance(error, OSError):  # the network loses messages too
             self._transport.failures.bear("sending", error)
         else:  # the node has sent something that cannot be packed
@@ -212,7 +212,7 @@ class Bursts:
             self.request_iteration()
 
     def catch_up(self) -> None:
-        """Take the input that came while the node was busy, or stood still. Its messages leave in the next turn."""
+        """Handle the input that came while the node was busy, or paused. Its messages leave in the next turn."""
         wire = self.wire
         if wire.stopped or self.node is None:
             return
@@ -272,7 +272,7 @@ class Bursts:
     # Output
 
     def sync(self) -> None:
-        """See `WireOwner`. If it fails, whatever the reason, no message leaves any more."""
+        """Sync the disk. If it fails, whatever the reason, no message leaves any more."""
         disk = self._disk
         assert disk is not None
         if gathering_ns := disk.gathering_ns:
@@ -282,7 +282,7 @@ class Bursts:
         self.syncs = True
         try:
             self._sync_disk()
-        except NoSpace:  # the process has been told to end while it waited
+        except NoSpace:  # the process was stopped while it waited
             self.wire.stopped = True
         except BaseException as error:
             self.fail(error)
@@ -299,7 +299,7 @@ class Bursts:
                 self.wire.take_input(self.wire.receivers)
 
     def pack(self, destination: Address | None, messages: list[Message]) -> list[Datagram]:
-        """See `WireOwner`. Messages that are too large for a datagram go over streams, and those for the node itself to `to_self`."""
+        """Pack datagrams. Messages that are too large for a datagram go over streams, and those for the node itself to `to_self`."""
         transport, wire = self._transport, self.wire
         if destination == transport.address:
             wire.to_self.extend(messages)

@@ -30,7 +30,7 @@ logger = logging.getLogger("stretto.client")
 
 @runtime_checkable
 class ReplaceableClient(Protocol):
-    """A client node that can take the place of another; see `stretto.replication.clients.session_client.SessionClient`."""
+    """A client node that can replace another; see `stretto.replication.clients.session_client.SessionClient`."""
 
     life: int
     followed: Any
@@ -48,7 +48,7 @@ class ReplaceableClient(Protocol):
 
 @dataclass(frozen=True)
 class ClientState:
-    """What a client's next host starts from: after a fork, in another event loop, or after an interrupt.
+    """The initial state of a client's next host: after a fork, in another event loop, or after an interrupt.
 
     With `keys` and resolved `names`, the host opens even if the key file or DNS has become unavailable.
     """
@@ -141,7 +141,7 @@ class ClientHost:
         self._call_now = getattr(node, "call_now", node.call)
 
     def state(self) -> ClientState:
-        """What this client knows now. Any thread may ask, even after `close` or a fork, or while the node is half changed."""
+        """A snapshot of this client's state. Any thread may ask, even after `close` or a fork, or while the node is half changed."""
         host = self.host
         return replace(
             self._initial,
@@ -212,12 +212,12 @@ class ClientHost:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no call is outstanding, as far as the node tells."""
+        """Whether no call is outstanding, as far as the node reports."""
         return bool(getattr(self.node, "is_idle", True))
 
     @property
     def config(self) -> ClusterConfig:
-        """The configuration, with the members that the cluster has now, as far as this client has heard. Any thread may ask."""
+        """The configuration, with the members that the cluster has now, as far as this client knows. Any thread may ask."""
         return self.host.config
 
     @property

@@ -1,12 +1,12 @@
-"""The turn of a node: receive, give each message to the node, send what it has sent.
+"""A node's I/O loop: receive datagrams, deliver their messages, and send the node's output.
 
 A *burst* reads the datagrams that have arrived, passes their messages to the node one by one, and then sends all messages of the node,
-grouped by destination so that they share datagrams. A *turn* repeats bursts while there is input. Their number and their length are
-bounded, so that timers and streams are served too, however much arrives.
+grouped by destination so that they share datagrams. A loop *iteration* repeats bursts while there is input. Their number and their length
+are bounded, so that timers and streams are served too, however much arrives.
 
 `PlainWire` is the reference, and serves where the C extension was not built. It asks its owner to
 unpack each datagram and to pack each message. The class in `_io_loop.c` behaves alike, but does the
-usual case of both itself, with keys too: a frame of a known node at its place, and messages for
+usual case of both itself, with keys too: a frame of a known node at its endpoint, and messages for
 another node that fit into datagrams. So no Python runs between the socket and the node.
 """
 
@@ -34,7 +34,7 @@ Receive = Callable[[], list[Datagram]]
 
 
 class WireOwner(Protocol):
-    """What a wire leaves to Python; see `stretto.runtime.host.bursts.Bursts`."""
+    """The Python callbacks of a wire; see `stretto.runtime.host.bursts.Bursts`."""
 
     def request_iteration(self) -> None:
         """Schedule a turn: there is work, and no turn is running."""
@@ -43,13 +43,13 @@ class WireOwner(Protocol):
         """Handle any datagram."""
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
-        """Handle a frame that C has unsealed already but cannot deliver by its fast path. Only C calls this."""
+        """Handle a frame that C has decrypted already but cannot deliver by its fast path. Only C calls this."""
 
     def end_burst(self) -> bool:
         """Empty `to_self` and `at_end`. Returns whether the node got messages."""
 
     def sync(self) -> None:
-        """Make durable what the node has persisted, or stop the node."""
+        """Make the node's records durable, or stop the node."""
 
     def pack(self, destination: Address | None, messages: list[Message]) -> list[Datagram]:
         """The datagrams for any messages to a node; None stands for the replica group."""
@@ -65,7 +65,7 @@ class WireOwner(Protocol):
 
 
 class PlainWire:
-    """Takes the turns of the node at `address`.
+    """Runs the I/O loop of the node at `address`.
 
     Parameters: `endpoints` and `encryption`, the host's; `group`, the endpoints that get a multicast; `has_disk`, whether messages wait
     for `owner.sync`; `max_messages`, the most messages in a datagram; `needs_copy`, whether the node is a member of the group, so that
@@ -129,11 +129,11 @@ class PlainWire:
             self.owner.request_iteration()
 
     def on_multicast_readable(self) -> None:
-        """Take a turn for multicasts. Only the group's socket is read: requests come that way, and another socket costs a system call."""
+        """Handle multicasts. Only the group's socket is read: requests come that way, and another socket costs a system call."""
         self.run_iteration(self.receivers[:1])
 
     def turn(self) -> None:
-        """Take a turn for other datagrams. Messages from replicas refer to multicasts, so the group's socket is read first."""
+        """Handle other datagrams. Messages from replicas refer to multicasts, so the group's socket is read first."""
         self.run_iteration(self.receivers)
 
     def run_iteration(self, receivers: tuple[Receive, ...]) -> None:

@@ -1,17 +1,17 @@
-"""The upkeep of a node's network: what was true when the node started may change while it runs.
+"""The network monitor, which adapts a running node to these changes:.
 
 - A member's name gets another address. It is looked up from time to time, and soon if another endpoint uses the member's address, or if no
   member answers.
 - A socket cannot be read any more. The node gets new ones.
 - The machine gets another address, or its interface is made again. The node gets new sockets, or joins its group again. A client's address
-  stays its name, and the members are told where it is now.
+  stays its name, and the members learn its new endpoint.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
-- The members have changed, so the former ones no longer answer; or a new cluster has begun at their addresses.
+- The members have changed, so the former ones no longer answer; or a new cluster was bootstrapped at their addresses.
 
-Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
-client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. It waits for nothing but
-one look at the key file; see `stretto.runtime.system.file_reload.Marks`.
+The monitor has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an
+idle client does nothing. A member's monitor runs at least once a second, since its node may have no timers. It waits for nothing but one
+check of the key file; see `stretto.runtime.system.file_reload.Marks`.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class NetworkMonitor:
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         self.inquiry = inquiry
-        """What asks for the present members."""
+        """Queries the members for the current membership."""
         self._to_ask: dict[int, None] = {}
         self._inquired_ns = 0
         self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
@@ -128,7 +128,7 @@ class NetworkMonitor:
                 timer.cancel()
 
     def run(self) -> None:
-        """Look whether something is wrong, and do what is due."""
+        """Detect problems, and run the lookups and probes that are due."""
         transport, wire, now_ns = self._transport, self._bursts.wire, monotonic_ns()
         if wire.messages_received != self._heard:
             self._heard, self._heard_ns = wire.messages_received, now_ns
@@ -172,7 +172,7 @@ class NetworkMonitor:
             self.inquiry.begin(self._to_ask, unknown_senders=self._to_ask.keys() - self._peers.others)
             self._to_ask = {}
 
-    # Where the members are
+    # The members' endpoints
 
     def _note_moves(self) -> None:
         """Note the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
@@ -190,7 +190,7 @@ class NetworkMonitor:
                 self._peers.move(address, self._moves.pop(address))
 
     def _has_stayed(self, member: Address, new: int) -> bool:
-        """Whether a peer still answers at its former endpoint and is not heard from the `new` one, as after an edit that it refused."""
+        """Whether a peer still answers at its former endpoint and does not send from the `new` one, as after an edit that it refused."""
         answered_ns = self.probing.answered_ns.get(member)
         if self._member is None or answered_ns is None or self._peers.unknown_senders.get(member) == new:
             return False
@@ -200,7 +200,7 @@ class NetworkMonitor:
         names = self._transport.sockets.names
         return [f"{self._config.name_of(address)}.host: {problem}" for address, problem in names.problems().items()] + names.refusals
 
-    # Where this node is
+    # This node's endpoint
 
     def _follow_own_address(self) -> bool:
         """Open new sockets if this machine's address has changed, and return whether it has. Without an address, a later check retries."""
@@ -216,7 +216,7 @@ class NetworkMonitor:
         self._bursts.move(sockets)
         return True
 
-    # What the paths carry
+    # Path MTU
 
     @cached_property
     def _client(self) -> RepeatingClient | None:
@@ -253,7 +253,7 @@ class NetworkMonitor:
     # Reporting
 
     def metrics(self) -> dict[str, Any]:
-        """`warnings`: what is wrong with the network now, in words."""
+        """The network's metrics. `warnings` describes its current problems."""
         encryption = self._transport.encryption
         keys = [] if encryption is None else encryption.warnings()
         warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems

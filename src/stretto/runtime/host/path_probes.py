@@ -85,7 +85,7 @@ def probe_in(frame: bytes) -> Probe | None:
 
 
 class GroupProbing:
-    """Whether multicasts of other members reach this one: each sends a probe to the group once a second.
+    """Detects whether multicasts of other members reach this one: each sends a probe to the group once a second.
 
     `silence_s`: the time since the last such probe; None if there is no group, or no other member that probes it. `echoes`: how many of
     this member's own probes have come back through the group's loopback.
@@ -113,7 +113,7 @@ class GroupProbing:
         return self._group
 
     def on_probe(self, probe: Probe) -> None:
-        """Note a probe from another member. If no member was heard lately, the silence is counted from now."""
+        """Note a probe from another member. If none has arrived lately, the silence is counted from now."""
         now_s = monotonic()
         if probe.group == _SENT_THERE or now_s - self._others_s > 2 * _GROUP_SECONDS:
             self._heard_s = now_s
@@ -127,7 +127,10 @@ class GroupProbing:
 
 
 class Path:
-    """The path to a member. `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: what seals add."""
+    """The path to a member.
+
+    `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: that of encryption.
+    """
 
     __slots__ = ("_answered", "_fewer", "_most", "_sizes", "largest")
 
@@ -158,18 +161,18 @@ class Path:
         return (self._sizes[0], self._sizes[-1]) if as_expected else self._sizes
 
     def on_answer(self, size: int) -> None:
-        """An answer of this size has come."""
+        """Record a reply of this size."""
         self._answered = max(self._answered, size)
         self.largest = max(self.largest, min(size, self._sizes[0]))
 
 
 class Probing:
-    """What a node learns by probes, and what it does with that.
+    """Sends a node's probes, and acts on those that it receives.
 
     - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
-    - A client's probes tell each member its endpoint and its largest datagram, and keep NAT mappings open.
+    - A client's probes give each member its endpoint and its largest datagram, and keep NAT mappings open.
     - A member asks a client to open a stream for larger messages.
-    - Nodes with other settings do not hear each other, and both log the setting.
+    - Nodes with other settings ignore each other, and both log the setting.
     - A node of an earlier epoch asks for the present members, and so does a client of a later one.
 
     `discover_members(endpoints)` asks the nodes at these endpoints for the present members.
@@ -248,11 +251,11 @@ class Probing:
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):
                 self._inquire([source])
-            elif self._transport.address >= FIRST_CLIENT:  # a restored cluster counts its epochs anew
+            elif self._transport.address >= FIRST_CLIENT:  # a restored cluster counts its epochs from 0
                 self._inquire(self._peers.others)
             return
         who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
-        if protocols.count(OBSERVER) == 1:  # the other settings of an observer's place say nothing about its file
+        if protocols.count(OBSERVER) == 1:  # an observer's other settings say nothing about its file
             self._warn("observer", f"{who} and this one disagree on who is a member and who an observer; see stretto member list")
             return
         for key, ours in self._settings.items():

@@ -34,9 +34,9 @@ class Peers:
         self.member = member
         """This node's address if it is a replica or sequencer; None for a client."""
         self.endpoints: dict[Address, int] = {}
-        """The members that are known, and where each client was last heard. Messages for any other address are dropped."""
+        """The members that are known, and each client's last source endpoint. Messages for any other address are dropped."""
         self.max_clients = max(config.limits.max_sessions, _MIN_CLIENT_CAPACITY)
-        """Beyond this number, the oldest client without keys is forgotten until it is heard again."""
+        """Beyond this number, the oldest client without keys is forgotten until it sends again."""
         self._clients: deque[Address] = deque()  # those without keys, the oldest first
         self.others: list[int] = []
         """The endpoints of `other_replicas`."""

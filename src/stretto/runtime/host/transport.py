@@ -149,7 +149,7 @@ class Transport:
 
     @property
     def largest_datagram(self) -> int:
-        """The largest datagram that is sent, in bytes, without its seal. Larger messages go over streams."""
+        """The largest datagram that is sent, in bytes, before encryption. Larger messages go over streams."""
         return self.framing.max_datagram_bytes
 
     @largest_datagram.setter

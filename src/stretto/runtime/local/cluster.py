@@ -2,10 +2,10 @@
 
     DIR/cluster.toml    DIR/replica-0.log    DIR/replica-0.pid    DIR/replica-0.data/ ...    DIR/sequencer-0.log    DIR/sequencer-0.pid
 
-A pid file means that the process was started and not stopped. If the process has ended nevertheless, it has died.
+A pid file means that the process was started and not stopped. If the process has exited nevertheless, it has died.
 
 A replica's directory holds its data, or with durability "memory" its identity alone. It says whether the replica has been in service. If a
-majority has, a replica restarts from its data, or recovers from the others. If not, `start` begins a cluster, as `stretto begin` does.
+majority has, a replica restarts from its data, or recovers from the others. If not, `start` bootstraps a cluster, as `stretto begin` does.
 """
 
 from __future__ import annotations
@@ -191,13 +191,13 @@ class LocalCluster:
 
         `tell(line)` is called with the members that are up, and now and then with the others. There is no time limit, because a large
         state takes long to load. `repair`: replicas whose data is damaged set it aside and recover from the others. `restore`: the backup
-        with which a new cluster begins.
+        from which a new cluster is restored.
 
-        Raises ConfigurationError, before anything is started, if a port is taken. If a process ends instead of serving, raises
-        ConfigurationError or ClusterFailure once the others serve. Whatever was started in vain is ended: if too few are left to serve, or
-        at an interrupt. A new cluster in memory runs on if it may have answered calls, so call `stop` also after an error.
-        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair; or if a running
-        process uses another message version.
+        Raises ConfigurationError, before anything is started, if a port is taken. If a process exits instead of serving, raises
+        ConfigurationError or ClusterFailure once the others serve. Started processes that do not serve are stopped if too few are left to
+        serve, or at an interrupt. A new cluster in memory runs on if it may have acknowledged calls, so call `stop` also after an error.
+        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair; or if a running process uses
+        another message version.
         """
         with self._locked():
             self._refuse_other_versions()
@@ -246,7 +246,7 @@ class LocalCluster:
             return addresses
 
     def _end_started_in_vain(self, waiting: list[int], is_first: bool, tell: Callable[[str], None]) -> None:
-        """End those that still do not serve. A replica in memory writes its identity before it answers a call."""
+        """Stop the processes that still do not serve. A replica in memory writes its identity before it answers a call."""
         if waiting and is_first and not self._on_disk and any(map(self._has_data, range(self.config.n))):
             tell(f"the replicas keep running, since they may have acknowledged calls; to stop them: stretto cluster down {self.directory}")
         elif idle := sorted(address for address in waiting if address >= self.config.n or not in_service(self._metrics(address))):
@@ -254,7 +254,7 @@ class LocalCluster:
             tell(f"stopping {', '.join(map(self.name, idle))}, which did not come into service")
 
     def _restoring(self) -> Path | None:
-        """The backup of a restore that has not ended; None if there is none."""
+        """The backup of an unfinished restore; None if there is none."""
         note = self.directory / _RESTORING
         return Path(os.fsdecode(note.read_bytes())) if note.exists() else None
 
@@ -266,7 +266,7 @@ class LocalCluster:
         )
 
     def _to_restore(self, backup: Path | None, tell: Callable[[str], None]) -> Path | None:
-        """Note this backup and return it; without one, return that of a restore that has not ended, if there is one."""
+        """Note this backup and return it; without one, return that of an unfinished restore, if there is one."""
         note = self.directory / _RESTORING
         if backup is not None:
             try:
@@ -280,7 +280,7 @@ class LocalCluster:
     def await_running(self, tell: Callable[[str], None] = lambda line: None) -> None:
         """Wait some seconds for processes that run and do not serve. Raises ClusterFailure if some still do not.
 
-        If the command that started them was killed before it began their cluster, this begins it.
+        If the command that started them was killed before it bootstrapped their cluster, this does so.
         """
         deadline = time.monotonic() + 2 * TELL_SECONDS  # a single replica listens for later members first
         members = range(len(self.config.members))
@@ -299,7 +299,7 @@ class LocalCluster:
         self._start(address)
 
     def replace(self, index: int) -> None:
-        """Let a new replica, at another port of the same machine, take the place of one that has ended. Its data must be gone.
+        """Replace a stopped replica by a new one at another port of the same machine. Its data must be gone.
 
         Several threads may call this: each change begins with the members that the one before has left. Returns when the new one is a
         member. Raises ClusterFailure if it does not become one.
@@ -325,11 +325,11 @@ class LocalCluster:
         self.config = load_config(self.file)
 
     def restore(self, backup: Path) -> None:
-        """Begin a new cluster of the present members with this backup. They must have ended, and their data must be gone."""
+        """Restore this backup as a new cluster of the current members. They must be stopped, and their data must be gone."""
         self.start(restore=backup)
 
     def stop(self) -> int:
-        """End all running processes, with SIGKILL if needed. Data on disk stays. Returns how many replicas ran."""
+        """Stop all running processes, with SIGKILL if needed. Data on disk stays. Returns how many replicas ran."""
         with self._locked():
             return self._stop()
 
@@ -338,7 +338,7 @@ class LocalCluster:
         self.pid_files[address].signal(signal.SIGKILL)
 
     def end(self, address: int) -> None:
-        """End a process in an orderly way, and wait until it has ended."""
+        """Stop a process gracefully, and wait until it has exited."""
         self.pid_files[address].signal(signal.SIGTERM)
         _await_exit(self.pid_files[address], time.monotonic())
 
@@ -421,7 +421,7 @@ class LocalCluster:
 
     @property
     def _is_first_start(self) -> bool:
-        """Whether no majority has been in service. (If one has nevertheless, and its directories are lost, it refuses a first start.)"""
+        """Whether to bootstrap: no majority has been in service. (If one has, and lost its directories, it refuses the bootstrap.)"""
         return self.config.epoch is None and sum(map(self._has_data, range(self.config.n))) <= self.config.n // 2
 
     def _start(self, address: int, *, repair: bool = False, restore: Path | None = None) -> Start:
@@ -445,9 +445,9 @@ class LocalCluster:
             raise ConfigurationError(f"cannot be written: {error.strerror}", file=self.logs[address]) from None
 
     def _wait_until_in_service(self, starts: dict[int, Start], waiting: list[int], spare: int, tell: Callable[[str], None]) -> list[int]:
-        """Wait until each started process is in service or has ended, and remove it from `waiting`. Returns those that have ended.
+        """Wait until each started process is in service or has exited, and remove it from `waiting`. Returns those that have exited.
 
-        If more than `spare` replicas end, returns early, with the processes started in vain in `waiting`.
+        If more than `spare` replicas exit, returns early, with the processes that cannot serve in `waiting`.
         """
         ended: list[int] = []
         replicas = [index for index in range(self.config.n) if index in starts or self.state(index) == "running"]
@@ -480,13 +480,13 @@ class LocalCluster:
         return ended
 
     def _begin_if_new(self, tell: Callable[[str], None], *, has_run: bool) -> None:
-        """Begin a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
+        """Bootstrap a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
         from stretto.runtime.host.bootstrap import LISTEN_S, begin  # commands that start nothing do without a host
 
         answers = [decode_status(self._metrics(index)) for index in range(self.config.n)]
         if has_run and self.config.n == 1 and answers[0].uptime_s < LISTEN_S:
             return  # the cluster may have grown by another copy of the file; then its members speak up
-        statuses = [each.status for each in answers if each.has_replied and not each.epoch]  # only the first epoch can be begun
+        statuses = [each.status for each in answers if each.has_replied and not each.epoch]  # only the first epoch can be bootstrapped
         may_begin = self.config.epoch is None or self._restoring() is not None
         if may_begin and len(statuses) == self.config.n and statuses.count(_LOST_STATE) > self.config.n // 2:
             try:
@@ -496,7 +496,7 @@ class LocalCluster:
             tell(f"no replica has state: a new cluster begins {f'with {backup}' if backup else 'empty'}")
 
     def _failure(self, starts: dict[int, Start], ended: list[int]) -> StrettoError:
-        """Why processes did not start, and what runs nevertheless."""
+        """The error for processes that did not start. It also lists those that run."""
         first, *others = ended
         reasons = [f"{self.name(first)} did not start: {self.last_line(first, starts[first].log_start)}"]
         reasons += [f"nor did {self.name(address)} ({self.logs[address]})" for address in others]
@@ -585,7 +585,7 @@ class LocalCluster:
         kinds = ("replica", "sequencer")  # also those that a changed configuration no longer has
         ended = self._end([PidFile(path) for kind in kinds for path in self.directory.glob(f"{kind}-*.pid")])
         for identity in self.directory.glob(f"replica-*.data/{IDENTITY}"):
-            identity.unlink()  # its replica's state is gone, as is that of all others: the next start is a first one
+            identity.unlink()  # its replica's state is gone, as is that of all others: the next start bootstraps
         has_state = self._on_disk or any(map(_holds_state, self.data))
         if not has_state and self.config.epoch and not any_member_runs(self.config, self.data, PROBE_SECONDS):
             self._forget_epochs()
@@ -600,7 +600,7 @@ class LocalCluster:
         self._read()
 
     def _end(self, pid_files: list[PidFile]) -> list[PidFile]:
-        """End these processes, with SIGKILL if needed, and remove their files. Returns those that ran."""
+        """Stop these processes, with SIGKILL if needed, and remove their files. Returns those that ran."""
         running = [pid_file for pid_file in pid_files if pid_file.signal(signal.SIGTERM)]
         signalled_s = time.monotonic()
         for pid_file in running:

@@ -1,15 +1,15 @@
-"""Questions to the runtime of a replica, not to its node: for its metrics or configuration, and to skip a request. Each has a stream.
+"""Admin requests, served by a replica's runtime: fetch metrics, fetch the configuration, or skip a request. Each has a TCP connection.
 
-    offset  bytes  field                            a sealed question
+    offset  bytes  field                            an encrypted request
     0       2      magic, "Sm"                      magic, "Ss"
-    2       1      version of this layout           version of seals
+    2       1      version of this layout           version of the encryption
     3       1      0                                QUESTION
     4       8      the cluster                      4: the cluster of the key, 8: random
-    12/16   -      the body                         2: length of what follows, 4: who asks; then the body, sealed
+    12/16   -      the body                         2: length of what follows, 4: the sender; then the body, encrypted
 
-The body is empty for the metrics, "config" for the configuration, or has the session and number of a request that an operator gives up.
-A request for the configuration names `ANY_CLUSTER`, since its sender knows no digest yet. The answer is JSON, sealed for the asker if the
-question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
+The body is empty for the metrics, "config" for the configuration, or has the session and number of a request that an operator skips.
+A request for the configuration names `ANY_CLUSTER`, since its sender knows no digest yet. The answer is JSON, encrypted for the sender if
+the question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _LAYOUT_VERSION = 2
 
 
 class AdminRequest(NamedTuple):
-    """What is asked. `skipped`: the request that an operator gives up; `seal` prepares the answer for the asker."""
+    """A decoded admin request. `skipped`: the session and number of the request to skip; `seal` encrypts the reply, if there are keys."""
 
     skipped: tuple[int, int] | None
     seal: Callable[[bytes], bytes]
@@ -47,7 +47,7 @@ class AdminRequest(NamedTuple):
 
 
 class AdminFrames:
-    """Questions of a cluster without keys. `cluster`: the digest of its configuration.
+    """Encodes and decodes the admin requests of a cluster without keys. `cluster`: the digest of its configuration.
 
     All begin with one of the alternatives in `prefix`, and have at most `max_bytes`.
     """
@@ -90,7 +90,7 @@ _LENGTH = struct.Struct(">H")
 
 
 class EncryptedAdminFrames(AdminFrames):
-    """Questions of a cluster with keys."""
+    """Encodes and decodes the admin requests of a cluster with keys."""
 
     def __init__(self, keys: Keys) -> None:
         self._header = start_of(QUESTION, keys.cluster, b"")
@@ -137,7 +137,7 @@ def _open_answer(secret: bytes, sealed: bytes) -> bytes:
 
 
 def admin_frames_of(cluster: bytes, keys: Keys | None) -> AdminFrames:
-    """The questions of a cluster with this digest, and these keys."""
+    """The codec of admin requests for a cluster with this digest and these keys."""
     return AdminFrames(cluster) if keys is None else EncryptedAdminFrames(keys)
 
 

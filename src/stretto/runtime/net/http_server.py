@@ -1,7 +1,7 @@
-"""A small HTTP server in threads of its own, for pages that a process has beside its real work.
+"""A small HTTP server in threads of its own, for monitoring endpoints.
 
-It must not disturb that work, so everything about it is bounded: connections are taken one after the other with a pause between them, each
-carries one request, and when there are too many, the oldest is closed for the newest. So slow clients cannot occupy it.
+It must not disturb the process's main work, so everything about it is bounded: connections are accepted one after the other with a pause
+between them, each carries one request, and when there are too many, the oldest is closed for the newest. So slow clients cannot occupy it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from stretto.core.errors import ConfigurationError
 
 _MAX_CONNECTIONS = 16
 _PAUSE_SECONDS = 0.02
-"""The pause between two connections, in seconds. A page costs up to 1 ms of processor time, so pages take at most 5% of it."""
+"""The pause between two connections, in seconds. A request costs up to 1 ms of processor time, so HTTP takes at most 5% of it."""
 _SILENCE_SECONDS = 5.0
 """The time without a byte after which a connection is closed, in seconds."""
 
@@ -32,7 +32,7 @@ TEXT, JSON = "text/plain; charset=utf-8", "application/json"
 
 
 class Response(NamedTuple):
-    """An answer: its content, the type of that, and the status."""
+    """An HTTP response: body, content type and status."""
 
     content: bytes
     kind: str = TEXT
@@ -45,7 +45,7 @@ NOT_FOUND = Response(b"not found\n", status=HTTPStatus.NOT_FOUND)
 class WebServer:
     """Serves GET at (host, port) while it is used as a context manager; `port` is the bound port. `key`: the setting named in errors.
 
-    `answer(path)` makes the page of a path, with its query; threads call it. With `token`, only requests that carry it are answered,
+    `answer(path)` returns the response for a path, with its query; threads call it. With `token`, only requests that carry it are answered,
     except that the paths in `probes` give their status, and no content, without one. With `tls`, connections are encrypted.
 
     Raises ConfigurationError if nothing can listen there.
@@ -142,7 +142,7 @@ class _Handler(BaseHTTPRequestHandler):
     server_version, sys_version = "Stretto", ""
 
     def do_GET(self) -> None:
-        """Check the token, and send the page."""
+        """Check the token, and send the response."""
         authorization = self.headers.get("Authorization", "")
         if not self.token or compare_digest(authorization.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
             page = self._page()

@@ -18,7 +18,7 @@ _held: list[dict[str, Keys]] = []
 def holding_keys() -> Iterator[None]:
     """While the context lasts, `keys_of` returns the former keys if a key file is missing, damaged, older or another owner's.
 
-    This is for long-running processes. Their pages and new connections then use the same keys as their nodes.
+    This is for long-running processes. Their HTTP endpoints and new connections then use the same keys as their nodes.
     """
     _held.append({})
     try:

@@ -93,13 +93,13 @@ def _owner(inode: str) -> str | None:
         try:
             if any(str(opened.readlink()) == f"socket:[{inode}]" for opened in (process / "fd").iterdir()):
                 return f"process {process.name}, {_what(process)}"
-        except OSError:  # the process has ended, or belongs to another user
+        except OSError:  # the process has exited, or belongs to another user
             continue
     return None
 
 
 def _what(process: Path) -> str:
-    """What a process is: for a replica, where its configuration is; for others, their command."""
+    """Describe a process: a replica by the directory of its configuration, any other by its command."""
     directory = (process / "cwd").readlink()
     words = (process / "cmdline").read_text(encoding="utf-8", errors="replace").split("\0")
     if "--config" in words[:-1]:

@@ -1,4 +1,4 @@
-"""Where the members of a cluster are, by the hosts in its configuration.
+"""Resolves the members' host names to endpoints.
 
 A name may get another address at any time, and a lookup may hang for a minute. So each lookup has its own thread, callers wait only
 briefly, and the last answer counts until the next one.

@@ -24,7 +24,7 @@ _RETRANSMITS_OFFSET = 2
 
 
 class SendQueue:
-    """Holds frames until it has a transport with room, and their messages until the peer's kernel has acknowledged them.
+    """Holds frames until it has a writable transport, and their messages until the peer's kernel has acknowledged them.
 
     It adds to `counters`, which all queues of a node share: the frames "sent" and "dropped", and the "queued_bytes".
     """

@@ -20,12 +20,12 @@ _BUFFER_BYTES = 4 << 20
 _BACKLOG = 1_024
 """The most connections that wait to be accepted. One large event makes all its subscribers connect at once."""
 _AGAIN_S = 1.0
-"""The time between two looks whether the network is there, in seconds."""
+"""The time between two checks whether the network is up, in seconds."""
 _IP_MULTICAST_ALL = 49  # Linux; the socket module has no name for it
 
 
 class NetworkMissing(ConfigurationError):
-    """An address, a name or a route is not there. That may be so for a while after the machine was started."""
+    """An address, a name or a route is unavailable, as it may be for a while after boot."""
 
 
 def await_network(attempt: Callable[[], object], tell: Callable[[str], object]) -> None:
@@ -207,7 +207,7 @@ def exposures(config: ClusterConfig, host: str) -> list[str]:
 
 
 def _check_keys(config: ClusterConfig, host: str) -> None:
-    """Refuse to speak without keys where others can listen, if the configuration demands keys."""
+    """Refuse to run without keys where others can listen, if the configuration demands keys."""
     if config.security == "keys" and (reasons := exposures(config, host)):
         raise ConfigurationError(reasons[0], key="keys")
 
@@ -219,7 +219,7 @@ def _looked_up(names: Names, needed: Collection[int]) -> Names:
 
 
 def _own_endpoint(config: ClusterConfig, address: int, names: Names) -> int:
-    """Where a member listens. Raises ConfigurationError if that is not known, or if the others cannot reach it there."""
+    """A member's listening endpoint. Raises ConfigurationError if that is not known, or if the others cannot reach it there."""
     known, key = names.known(), f"{config.name_of(address)}.host"
     if address not in known:
         raise NetworkMissing(names.problems()[address], key=key)

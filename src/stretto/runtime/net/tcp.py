@@ -86,7 +86,7 @@ class StreamOwner(Protocol):
 
     @property
     def questions(self) -> AdminFrames:
-        """The format of questions to the runtime."""
+        """The codec of admin requests."""
 
     @property
     def failures(self) -> Failures:
@@ -96,7 +96,7 @@ class StreamOwner(Protocol):
         """Count refused input."""
 
     def answer(self, asked: bytes) -> bytes:
-        """The answer to a question."""
+        """The reply to an admin request."""
 
 
 class Streams:
@@ -404,7 +404,6 @@ class _Peer(ABC):
         return self.connection is not None and self.connection.transport.is_closing()
 
     def send(self, message: Message | bytes, frame: bytes | bytearray) -> None:
-        """See `Streams.send`."""
         self.queue.append(message, frame)
         if self.connection is None:
             self._open()

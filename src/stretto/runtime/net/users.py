@@ -19,7 +19,7 @@ READER, WRITER = ROLES = ("reader", "writer")
 
 
 class User(NamedTuple):
-    """Someone with a role. `password`: None if none is needed."""
+    """A user of a gateway. `password`: None if none is needed."""
 
     name: bytes
     role: str
@@ -34,7 +34,7 @@ class Users:
 
     @property
     def by_name(self) -> Mapping[bytes, User]:
-        """All of them."""
+        """All users."""
         return self._by_name
 
     @property
@@ -50,7 +50,7 @@ class Users:
 
 
 class RenewedUsers(Users):
-    """The users that `read()` finds in `file`. If that is renewed, the next one who connects is judged by what it says then."""
+    """The users that `read()` finds in `file`. If the file changes, later logins use its new content."""
 
     def __init__(self, file: Path, read: Callable[[Path], Users], log: logging.Logger) -> None:
         super().__init__(())
@@ -67,7 +67,7 @@ def with_password(password: str | None) -> Users:
 
 
 def read_password(file: Path) -> Users:
-    """The same, with the password that a file holds. Raises ConfigurationError."""
+    """Only the default user, with the password that a file holds. Raises ConfigurationError."""
     password = read_text(file).strip()
     if not password:
         raise ConfigurationError("holds no password", file=file)

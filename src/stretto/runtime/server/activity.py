@@ -1,4 +1,4 @@
-"""What a replica is busy with, for the watchdog, and how much work it has done, for the garbage collection policy."""
+"""A replica's current activity, for the watchdog, and its work counter, for the garbage collection policy."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from stretto.runtime.system.threads import side_by_side
 _PATIENCE_S = 0.5
 """The longest time for which a silent member delays the start of an empty one, in seconds."""
 _AGAIN_S = 1.0
-"""The time between two questions whether the members know this process's address, in seconds."""
+"""The time between two checks whether the members know this process's address, in seconds."""
 
 
 def is_from_previous_cluster(config: ClusterConfig, place: HostPort, known: LastEpoch) -> bool:
@@ -61,7 +61,7 @@ def present_config(config: ClusterConfig, place: HostPort, known: LastEpoch, dat
 def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: Membership) -> None:
     """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
 
-    With keys, a process that starts empty there would be heard as that member, and take its vote.
+    With keys, a process that starts empty there would be accepted as that member, and take its vote.
     """
     if not config.keys or place not in membership.replicas:
         return
@@ -84,8 +84,8 @@ def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: 
 async def confirmed(config: ClusterConfig, place: HostPort, endpoint: str) -> Membership:
     """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `place`.
 
-    A process without data learns only so that it is that member, and no stranger whom somebody has written into one file. The members may
-    still send to the former address; they follow when this process speaks as the member.
+    A process without data learns only so that it is that member, and not an outsider that somebody has written into one file. The members
+    may still send to the former address; they follow when this process sends as the member.
     """
     index = str(config.places.index(place))
     while True:

@@ -1,4 +1,4 @@
-"""The orderly end of a member: it tells the replicas that it is leaving, and serves on until they do without it.
+"""Graceful shutdown: a member notifies the replicas that it is leaving, and keeps serving until they no longer need it.
 
 The replicas react as to a crash, but the member still answers and votes. So no call waits for a timeout.
 """
@@ -20,7 +20,7 @@ _AFTER_LEADING_S = 0.02
 
 
 class Leaving:
-    """Calls `end(signal)` when the member of `host` may end. `signal`: the name of the signal that asked for the end, or None."""
+    """Calls `end(signal)` when the member of `host` may exit. `signal`: the name of the signal that asked for the shutdown, or None."""
 
     def __init__(self, host: NodeHost, end: Callable[[str], None]) -> None:
         self.signal: str | None = None
@@ -37,7 +37,7 @@ class Leaving:
 
 
 async def _take_leave(host: NodeHost) -> None:
-    """Send the notice, and return when the process may end: a leader, when another one has taken over or `leader_timeout_ms` has passed."""
+    """Notify the replicas, and return when the process may exit. A leader waits up to `leader_timeout_ms` for a successor."""
     if not host.peers.other_replicas:
         return
     for replica in host.peers.other_replicas:

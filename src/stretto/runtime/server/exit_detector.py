@@ -1,11 +1,11 @@
-"""Tripwires: idle TCP connections by which a replica notices at once that another member's process has ended.
+"""The exit detector: idle TCP connections by which a replica notices at once that another member's process has exited.
 
-A replica holds one to each other replica and sequencer, and sends nothing on it. The kernel of a process that ends closes its connections.
+A replica holds one to each other replica and sequencer, and sends nothing on it. The kernel of a process that exits closes its connections.
 A closed connection alone proves nothing, since firewalls and full connection tables close them too. So the replica connects again at once.
-If that is refused, no process listens there any more, and the node gets one notice (`Ended`). A timeout or a new connection means nothing,
-and a member that was never reached has not started yet.
+If that is refused, no process listens there any more, and the node gets one exit notification (`Ended`). A timeout or a new connection
+means nothing, and a member that was never reached has not started yet.
 
-The tripwires belong to the process. They outlast a change of the members, and the node of the next epoch gets their notices again.
+The connections belong to the process. They outlast a change of the members, and the node of the next epoch gets their notifications again.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ _RENEW_S = 15.0
 
 
 class ExitWatch:
-    """The connection to one member. `has_ended`: whether it has tripped, and the member has not been reached since.
+    """The connection to one member. `has_ended`: whether it has detected an exit, and the member has not been reached since.
 
-    Parameters: `endpoint()` returns where the member is now, or None if that is not known; `trip()` gives the notice.
+    Parameters: `endpoint()` returns where the member is now, or None if that is not known; `trip()` delivers the exit notification.
     """
 
     def __init__(self, endpoint: Callable[[], int | None], trip: Callable[[], None]) -> None:
@@ -55,7 +55,7 @@ class ExitWatch:
                 if self._was_open:
                     self._was_open, self.has_ended = False, True
                     self._trip()
-            except OSError:  # no answer, no route, or no room for a socket here
+            except OSError:  # no answer, no route, or no resources for a socket here
                 pass
             else:
                 ends_at_once = ends_at_once + 1 if loop.time() - began_s < _PAUSE_S else 0
@@ -82,7 +82,7 @@ class ExitWatch:
 
 
 class ExitDetector:
-    """The tripwires of the process at `place`. They end with its event loop."""
+    """Detects the exits of other members, for as long as the process's event loop runs."""
 
     def __init__(self, place: HostPort) -> None:
         self._place = place
@@ -91,7 +91,7 @@ class ExitDetector:
         self._held: dict[HostPort, tuple[ExitWatch, asyncio.Task[None]]] = {}
 
     def follow(self, host: NodeHost) -> None:
-        """Watch the other members of this host's configuration from now on, and give the notices to its node."""
+        """Watch the other members of this host's configuration from now on, and notify its node of their exits."""
         self._host = host
         self._addresses = {_place_of(member): address for address, member in enumerate(host.config.members)}
         self._addresses.pop(self._place, None)

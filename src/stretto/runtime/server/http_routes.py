@@ -1,9 +1,9 @@
-"""What a member answers over HTTP: `/metrics`, `/livez`, `/readyz` and `/status`.
+"""A member's HTTP endpoints: `/metrics`, `/livez`, `/readyz` and `/status`.
 
-A thread of its own serves these pages. It asks the node as `stretto status` does, over the member's own port. So it gets an answer also
+A thread of its own serves these endpoints. It asks the node as `stretto status` does, over the member's own port. So it gets an answer also
 while the node is busy, and never reads what the node is changing. Under any load, the node gets at most four questions a second.
 
-No member knows the health of the whole cluster. So while these pages are being read, another thread polls all members each second.
+No member knows the health of the whole cluster. So while these endpoints are being read, another thread polls all members each second.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _LOOK_SECONDS = 1.0
 """The pause between two polls of all members, in seconds, and the longest wait for each answer."""
 
 _READ_SECONDS = 60.0
-"""The time after the last request for a page at which polling stops, in seconds."""
+"""The time after the last HTTP request at which polling stops, in seconds."""
 
 
 class HttpEndpoints:
@@ -131,7 +131,7 @@ class _LastWarning(logging.Handler):
 
 
 class _Lookout:
-    """Polls all members each second while the pages are being read, so that a health check never waits for a dead member."""
+    """Polls all members each second while the HTTP endpoints are being read, so that a health check never waits for a dead member."""
 
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
         self._host = host
@@ -196,7 +196,7 @@ class _NodeEndpoints:
         return self._host.node is not None
 
     def answer(self, page: str) -> Response:
-        """The page with this path."""
+        """The response for this path."""
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
             return Response(b"not found; try /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
@@ -210,7 +210,7 @@ class _NodeEndpoints:
             return make(self._metrics, self._lookout.warned())
 
     def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Response:
-        """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
+        """Serve `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
         member = decode_status(metrics)
         role = role_of(self._config, self._host.address, member)
         texts = [text for _, text in found]

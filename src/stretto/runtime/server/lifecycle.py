@@ -1,4 +1,4 @@
-"""How a member's or an observer's process reports on its node, and ends it. `ended` is the future that the process waits for."""
+"""Logging, signal handling and shutdown of a member's or observer's process. `ended` is the future that the process waits for."""
 
 from __future__ import annotations
 
@@ -47,26 +47,26 @@ def ended_by_signals(end: Callable[[int], object]) -> Iterator[list[int]]:
 
 
 def resolve(ended: asyncio.Future[Any], reason: Any) -> None:
-    """End the node in order, unless it has ended."""
+    """Stop the node gracefully, unless it has stopped already."""
     if not ended.done():
         ended.set_result(reason)
 
 
 def stop(ended: asyncio.Future[Any], reason: str) -> None:
-    """End the process because the node has decided so."""
+    """Stop the process at the node's request."""
     logger.error("replica stopped", extra={"details": {"reason": reason}})
     if not ended.done():
         ended.set_exception(StrettoError(reason))
 
 
 def fail(ended: asyncio.Future[Any], error: BaseException) -> None:
-    """End the process because the node or its disk has failed. No further message leaves, since it could be wrong."""
+    """Stop the process because the node or its disk has failed. No further message leaves, since it could be wrong."""
     if ended.done():
         return
     if isinstance(error, StorageFailure):
         logger.critical("disk failed", extra={"details": {"reason": str(error)}})
         ended.set_exception(error)
-    elif isinstance(error, MemoryError):  # there may be no room for a traceback
+    elif isinstance(error, MemoryError):  # there may be no memory for a traceback
         logger.critical("out of memory")
         ended.set_exception(StrettoError("the process ran out of memory; raise its limit, or store less"))
     else:

@@ -1,4 +1,4 @@
-"""The memory monitor: it measures a replica's free memory, and tells the replica when that is low.
+"""The memory monitor: it measures a replica's free memory, and notifies the replica when that is low.
 
 The thresholds are multiples of a reserve: a tenth of the memory that the replica can have, and at least `MIN_RESERVE_BYTES`.
 

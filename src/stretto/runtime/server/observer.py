@@ -1,4 +1,4 @@
-"""The process of a replica while it is no member: it observes the cluster, and answers at its own place, until it becomes one."""
+"""The process of a replica that is not a member yet: it observes the cluster, and serves stale reads at its own address."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _Joined: TypeAlias = tuple[Membership, int | None] | None
 
 @dataclass(frozen=True)
 class Observer:
-    """The observer at `place`. It shares `failures`, `exit_detector` and its pages with the member that it may become."""
+    """The observer at `place`. It shares `failures`, `exit_detector` and its HTTP endpoints with the member that it may become."""
 
     definition: ProtocolDefinition
     machine_factory: Callable[[], StateMachine]
@@ -55,7 +55,7 @@ class Observer:
     def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start, disk: Disk | None) -> tuple[ClusterConfig, Start | None]:
         """Observe the cluster until this process is a member, and knows how its epoch began. `disk`: an empty one, for the observed state.
 
-        Returns the configuration of that epoch, and how the replica starts there; None if a signal has ended the process before.
+        Returns the configuration of that epoch, and how the replica starts there; None if a signal has stopped the process before.
         """
         await_network(partial(_check_member, config, self.place), log_waiting)
         name, has_observed = (None, False) if disk is None else disk.begin_observing()
@@ -129,7 +129,7 @@ class Observer:
         answering = opened.enter_context(closing(new_host(own, observer.message_types, open_member_sockets(own, 0), member=0)))
         answering.disk_metrics = host.disk_metrics
         answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
-        # Members that the file does not name may count this place as theirs. Their probes arrive there.
+        # Members that the file does not name may count this address as theirs. Their probes arrive there.
         warn = partial(answering.failures.warn, "unconfirmed members")
         answering.network_monitor.inquiry = Discovery(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
@@ -144,7 +144,7 @@ class Observer:
 
 
 async def _announce_to_empty_members(host: NodeHost, place: HostPort) -> None:
-    """Follow the members into a `BootstrapEpoch`, so that `stretto begin` hears of this observer, which may have the last copy."""
+    """Follow the members into a `BootstrapEpoch`, so that `stretto begin` learns of this observer, which may have the last copy."""
     while True:
         received = host.wire.messages_received
         await asyncio.sleep(_SILENCE_S)

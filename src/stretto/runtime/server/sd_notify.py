@@ -14,13 +14,13 @@ from stretto.runtime.net.message_versions import VersionGuard
 ANSWERS_S = 3.0
 """The time for which a starting replica waits for its peers, before it says that it is ready anyway, in seconds."""
 _PAUSE_S = 0.05
-"""The time between two looks at a replica's status, in seconds."""
+"""The time between two checks of a replica's status, in seconds."""
 _RECOVERING = ("recovering", "storing")
 _WAITING_FOR_PEERS = ("lost state", "bootstrapping", "resuming")
 
 
 async def notify_once_recovered(status: Callable[[], str | None], guard: VersionGuard) -> None:
-    """Say that a replica is ready once it has recovered, so that a script which restarts the units in turn waits for each.
+    """Notify systemd that a replica is ready once it has recovered, so that a script which restarts the units in turn waits for each.
 
     A replica that finds nobody to recover from is ready too: it waits for an operator, and must not hold up the boot. One whose
     peers use another message version is not, so that such a script stops.
@@ -34,7 +34,7 @@ async def notify_once_recovered(status: Callable[[], str | None], guard: Version
 
 
 def tell_supervisor() -> None:
-    """Say that the process is ready, if a unit of systemd with `Type=notify` waits for that."""
+    """Notify systemd that the process is ready, if its unit has `Type=notify`."""
     _notify(b"READY=1")
 
 

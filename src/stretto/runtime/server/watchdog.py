@@ -1,9 +1,9 @@
-"""The watchdog of a replica process: a thread that speaks for the node while that is busy, and interrupts an operation that does not end.
+"""The watchdog of a replica process: a thread that sends heartbeats while the node is busy, and interrupts endless operations.
 
 A node is called from one thread. During a long operation or a wait for its disk it sends nothing, which looks like a crash to the other
-members. So the watchdog checks regularly whether the node is still in the same burst. If so, it tells the other members that the process is
-alive, and for how long the node has been busy. It answers questions for metrics, which then say what the node is busy with. After a second
-it logs that too, so an endless operation can be identified.
+members. So the watchdog checks regularly whether the node is still in the same burst. If so, it notifies the other members that the process
+is alive, and for how long the node has been busy. It answers questions for metrics, which then say what the node is busy with. After a
+second it logs that too, so an endless operation can be identified.
 
 If an operator wants an operation interrupted (`stretto log skip`), the thread sets an alarm: a signal, which Python handles in the main
 thread, where the node is. That reaches an operation that waits, too. An alarm also helps if one call of C code holds the GIL, so that the
@@ -33,9 +33,9 @@ LONG_SECONDS = 1.0
 """The time after which the log says what the node is busy with, in seconds. Each further report comes after ten times as long."""
 
 _RESTING_SECONDS = 2.0
-"""The time between two looks at a node that rests, in seconds."""
+"""The time between two checks of a quiescent node, in seconds."""
 _ALONE_SECONDS = 0.1
-"""The least time between two looks at a replica without peers, in seconds. No other replica waits for it to speak."""
+"""The minimum time between two checks of a replica without peers, in seconds. No other replica waits for its heartbeats."""
 
 _AT_ONCE_SECONDS = 0.001
 _PATIENT_LOOKS = 3
@@ -46,7 +46,7 @@ _SHARE = 0.2
 
 
 class Watchdog:
-    """Tells the other replicas that `host` is busy, while it handles one thing for longer than a quarter of `leader_timeout_ms`.
+    """Notifies the other replicas that `host` is busy, while it handles one thing for longer than a quarter of `leader_timeout_ms`.
 
     Use it as a context manager, in the main thread: the watchdog's thread runs inside. `report(event, details)` is called by it when
     something takes very long.
@@ -62,7 +62,7 @@ class Watchdog:
         self._reception = Reception(host)
         self._skipped: tuple[int, int] | None = None  # while the node is busy: the request that an operator gives up
         self._is_long = False  # whether a query should end, since it has kept the node busy too long
-        self._seen: int | None = None  # the node's progress at the last look
+        self._seen: int | None = None  # the node's progress at the last check
         self._since = monotonic()  # when that was first seen
         self._next_report_s = LONG_SECONDS
         self._is_busy = False
@@ -91,7 +91,7 @@ class Watchdog:
         signal.signal(signal.SIGALRM, self._former_handler)
 
     def _on_rest(self, is_resting: bool) -> None:
-        """Note that the node rests or wakes. A waking node may hold the GIL in a long operation at once, so the alarm is set here."""
+        """Note that the node quiesces or wakes. A waking node may hold the GIL in a long operation at once, so the alarm is set here."""
         if is_resting:
             self._awake.clear()
         else:
@@ -112,7 +112,7 @@ class Watchdog:
         self._reception.end()
 
     def _look(self) -> None:
-        """Check whether the node is still in the same burst as at the last check, and if so, speak for it."""
+        """Check whether the node is still in the same burst as at the last check, and if so, send heartbeats for it."""
         at_once = self._skipped is not None or self._is_long
         _set_alarm(_AT_ONCE_SECONDS if at_once else _PATIENT_LOOKS * self._interval_s)
         now, mark = monotonic(), self._host.bursts.progress()
@@ -180,6 +180,6 @@ class Watchdog:
 
 
 def _set_alarm(seconds: float) -> None:
-    """Ring once after this time; 0 for never. If that fails, the watchdog's next look tries it again."""
+    """Raise SIGALRM once after this time; 0 for never. If that fails, the watchdog's next check tries it again."""
     with suppress(OSError):
         signal.setitimer(signal.ITIMER_REAL, seconds)

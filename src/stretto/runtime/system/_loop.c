@@ -37,7 +37,7 @@ call(PyObject *function)
     return result == NULL ? -1 : 0;
 }
 
-/* Returns 1 after the turn of this descriptor, 0 if it has none, -1 with an exception. */
+/* Returns 1 after running the callback of this descriptor, 0 if it has none, -1 with an exception. */
 static int
 run_iteration(PyObject *turns, int fd)
 {

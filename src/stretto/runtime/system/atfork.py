@@ -14,14 +14,14 @@ from weakref import WeakSet
 
 
 class Inherited(Protocol):
-    """Something that only the process which made it may use."""
+    """A resource that only the process which made it may use."""
 
     def _disown(self) -> None:
         """Stop in the child of a fork, without any effect on the parent."""
 
 
 inherited = WeakSet[Inherited]()
-"""What each child disowns before it goes on."""
+"""The resources that a forked child disowns before it continues."""
 
 _disowned: list[Inherited] = []
 """Kept for the lifetime of the child. Their finalizers would unregister descriptors from an epoll that the parent shares."""

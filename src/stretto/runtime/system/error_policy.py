@@ -1,14 +1,14 @@
-"""Which failures end a process, and which end only the part that failed.
+"""The error policy: which failures stop a process, and which affect only the part that failed.
 
-| what fails | what ends |
+| what fails | what stops |
 |---|---|
 | the node: an exception out of any call into it (`Bursts.call_node`) | the process |
 | storing what the node persists | the process |
 | an allocation in an operation, with a disk and limited memory (`machine_for_disk`) | the process |
-| all else: a connection, a page, a question, a look at the network, a thread beside the node | that one thing |
+| all else: a connection, an HTTP or admin request, a network check, a background thread | that one thing |
 
 A `Failures` handles the last row. The event loop's exception handler passes everything to it, so an exception that reaches the loop never
-ends the process.
+stops the process.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Failures:
         self._warned_ns: dict[str, int] = {}
 
     def bear(self, what: str, error: BaseException | None) -> None:
-        """Count and log a failure of `what` that ends nothing else. Any error but an OSError is a bug, so its traceback is logged."""
+        """Count and log a non-fatal failure of the kind `what`. Any error but an OSError is a bug, so its traceback is logged."""
         self.counts[what] += 1
         reason = str(error) if isinstance(error, OSError) and error.strerror else repr(error)
         text = f"{_LOG_NAMES.get(what, what)} failed, continuing: {reason}"
@@ -71,7 +71,7 @@ class Failures:
             self._log.warning(text, exc_info=error)
 
     def take_from(self, loop: AbstractEventLoop) -> None:
-        """Count the exceptions that reach this loop's exception handler from now on; they end nothing."""
+        """Count the exceptions that reach this loop's exception handler from now on; none is fatal."""
         loop.set_exception_handler(self._on_loop_error)
 
     def _on_loop_error(self, loop: AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Files that are renewed while a process runs: certificates, lists of users."""
+"""Reloads files that change while a process runs, such as certificates and lists of users."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PATIENCE_S = 1.0
 
 
 class Marks:
-    """Tells whether files have changed. It looks in another thread: a mount that all machines share may hang."""
+    """Detects changes of files. It calls `stat` in another thread: a mount that all machines share may hang."""
 
     def __init__(self, files: Sequence[Path]) -> None:
         self._files = files
@@ -54,7 +54,7 @@ class Renewed(Generic[T]):
 
     @property
     def value(self) -> T:
-        """What the files say now."""
+        """The current value, reloaded if a file has changed."""
         seen = self._marks.look()
         if seen not in (None, self._seen):
             self._seen = seen

@@ -1,4 +1,4 @@
-"""When Python's garbage collector looks for cycles in the process of a replica.
+"""The garbage collection policy of a replica's process.
 
 A replica has many long-lived objects: its state and its undo data. By default, Python scans all of them now and then, which stops
 everything for 20 ms per 100,000 objects. Here, each object is scanned once, between two turns of the node. At that point no operation is

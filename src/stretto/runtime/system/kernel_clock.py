@@ -1,4 +1,4 @@
-"""What the kernel knows about this machine's clock: whether a service synchronises it, and how wrong it may be."""
+"""The kernel's view of the wall clock: whether it is synchronised, and its estimated error."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from stretto.runtime.system.permissions import open_private
 _MAX_LINES = 10_000
 """The most lines that may wait to be written. Further lines are dropped."""
 _PATIENCE_S = 1.0
-"""The time for which the end of a process waits until its last lines are written, in seconds."""
+"""The longest wait at exit for the last lines to be written, in seconds."""
 _WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENAMETOOLONG, errno.ELOOP)
 """The errors that stop a start. Others may pass: the file is root's after a rotation, its disk is full, or its pipe has no reader."""
 _STANDARD = (1, 2)
@@ -79,7 +79,7 @@ class LogThread(logging.Handler):
         self._lines.put("")
 
     def close(self) -> None:
-        """Write what is left, if that can be done soon."""
+        """Flush the queued lines, with a timeout."""
         self._lines.put(None)
         self._thread.join(_PATIENCE_S)
         super().close()

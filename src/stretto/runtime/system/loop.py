@@ -21,7 +21,7 @@ with suppress(RuntimeError):  # Python refuses it once the main thread has retur
 Iteration = Callable[[], None]
 
 _AFTER_TURNS_S = 0.001
-"""The time after which `after_turn` is called again while turns follow each other, in seconds."""
+"""The time after which `after_turn` is called again while socket callbacks follow each other, in seconds."""
 
 
 class Readable(Protocol):
@@ -83,13 +83,12 @@ class DatagramSelector(selectors.EpollSelector):
         serve(self, self._outer, self._turns, timeout)
 
     def close(self) -> None:
-        """As in `selectors`."""
         self._outer.close()
         super().close()
 
 
 def plain_serve(selector: DatagramSelector, epoll: Poller, turns: dict[int, Iteration], timeout: float | None) -> None:
-    """Take the turn of each readable descriptor, for `timeout` seconds, or until the loop has other work. `_loop.c` does the same."""
+    """Run the callback of each readable descriptor, for `timeout` seconds, or until the loop has other work. `_loop.c` does the same."""
     now = looked = monotonic()
     until = None if timeout is None else now + timeout
     while not selector.wanted:
@@ -118,7 +117,10 @@ else:
 
 
 class DatagramLoop(asyncio.SelectorEventLoop):
-    """An asyncio loop that serves datagram sockets outside its own iterations. Callbacks of this loop may have to wait for one turn."""
+    """An asyncio loop that serves datagram sockets outside its own iterations.
+
+    Callbacks of this loop may have to wait for one socket callback.
+    """
 
     selector_type = DatagramSelector
 
@@ -143,23 +145,20 @@ class DatagramLoop(asyncio.SelectorEventLoop):
         self._datagrams.watch(sock, select.EPOLLIN)
 
     def between_iterations(self, callback: Iteration | None) -> None:
-        """Call this between two turns, once a millisecond, and before the loop does other work; None for nothing."""
+        """Call this between two socket callbacks, once a millisecond, and before the loop does other work; None for nothing."""
         self._datagrams.after_turn = callback
 
     def stop(self) -> None:
-        """As in asyncio."""
         self._datagrams.wanted = True
         super().stop()
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
-        """As in asyncio."""
         self._datagrams.wanted = True
         return super().call_soon(callback, *args, context=context)
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """As in asyncio."""
         self._datagrams.wanted = True
         return super().call_at(when, callback, *args, context=context)
 

@@ -66,12 +66,12 @@ class PidFile:
         return self._read() is not None
 
     def pid(self) -> int | None:
-        """The id of the process; None if it has ended."""
+        """The id of the process; None if it has exited."""
         with self._open() as opened:
             return None if opened is None else opened[0]
 
     def signal(self, number: signal.Signals) -> bool:
-        """Send the process a signal. Returns False if it has ended."""
+        """Send the process a signal. Returns False if it has exited."""
         with self._open() as opened:
             if opened is None:
                 return False
@@ -79,13 +79,13 @@ class PidFile:
             return True
 
     def wait(self, seconds: float) -> bool:
-        """Wait until the process has ended. Returns False if it still runs after `seconds`."""
+        """Wait until the process has exited. Returns False if it still runs after `seconds`."""
         with self._open() as opened:
             return opened is None or bool(select.select([opened[1]], [], [], seconds)[0])
 
     @contextmanager
     def _open(self) -> Iterator[tuple[int, int] | None]:
-        """Yield the id and a pidfd of the process; None if it has ended or was never started."""
+        """Yield the id and a pidfd of the process; None if it has exited or was never started."""
         recorded = self._read()
         if recorded is None:
             yield None
@@ -134,7 +134,7 @@ def _place(file: IO[str]) -> tuple[int, int]:
 
 
 def _start_time(pid: int) -> int | None:
-    """The start time of a process, in clock ticks since boot; None if it has ended, even as a zombie (see proc_pid_stat(5))."""
+    """The start time of a process, in clock ticks since boot; None if it has exited, even as a zombie (see proc_pid_stat(5))."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:

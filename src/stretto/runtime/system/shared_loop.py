@@ -43,7 +43,7 @@ class Wakeup:
 
 
 class SleepHooks(Protocol):
-    """What a `SharedLoop` calls around each sleep, in its own thread."""
+    """The callbacks that a `SharedLoop` calls around each sleep, in its own thread."""
 
     def before_sleep(self) -> float | None:
         """Return the longest sleep in seconds, or None for no limit."""
@@ -145,6 +145,5 @@ class SharedLoop(DatagramLoop):
         return super().call_at(when, callback, *args, context=context)
 
     def close(self) -> None:
-        """As in asyncio."""
         super().close()
         self._wakeup = None

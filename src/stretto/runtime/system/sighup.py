@@ -1,7 +1,7 @@
 """SIGHUP: logrotate and administrators send it to a process that is to open its files again.
 
-It never ends a server, even while that loads its code, or if its terminal has gone: a process that stays does less harm than a
-cluster that ends.
+It never stops a server, even while that loads its code, or if its terminal has gone: a process that stays does less harm than a
+cluster that stops.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ _Result = TypeVar("_Result")
 _LAUNCHERS = ("_start_new_thread", "_start_joinable_thread")
 """The function with which `Thread.start` makes a thread of the system, until Python 3.12 and from 3.13 on."""
 _LOOK_S = 0.002
-"""The time between two looks whether a new thread has died, in seconds."""
+"""The time between two checks whether a new thread has died, in seconds."""
 
 
 def aside(work: Callable[[], _Result]) -> Future[_Result]:

@@ -49,11 +49,11 @@ class Alarm:
             raise
 
     def fileno(self) -> int:
-        """Its file descriptor, which is readable when it rings."""
+        """Its file descriptor, which is readable when it expires."""
         return self._fd
 
     def set(self, at_ns: int) -> None:
-        """Ring at this time of the monotonic clock, or at once if it has passed; never if it is 0. This replaces the time set before."""
+        """Expire at this time of the monotonic clock, or at once if it has passed; never if it is 0. This replaces the time set before."""
         self._setting.at_s, self._setting.at_ns = divmod(at_ns, 10**9)
         if _libc.timerfd_settime(self._fd, _TFD_TIMER_ABSTIME, ctypes.byref(self._setting), None):
             raise OSError(ctypes.get_errno(), "timerfd_settime")

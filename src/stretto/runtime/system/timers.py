@@ -81,7 +81,7 @@ class Timers:
             timer.deadline_ns = None
 
     def descriptors(self) -> list[int]:
-        """Those of the kernel's timers."""
+        """The descriptors of the kernel's timers."""
         return [alarm.fileno() for alarm in self._alarms.values()]
 
     def close(self) -> None:
