@@ -391,7 +391,7 @@ def test_members_with_neighbouring_steps_of_a_rotation_hear_each_other() -> None
 def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
-    again = of_life(wire, b"ours", 0, 200)
+    again = of_cluster(wire, b"ours", 0, 200)
     other.channels.set_cluster_id(b"ours")
     again.say(1, b"second")
     assert other.heard == [(100, b"first"), (200, b"second")]
@@ -405,7 +405,7 @@ def test_when_the_members_change_another_process_is_expected_once(wire):
     other.channels.set_cluster_id(b"ours")
     wire.member(0, place=200).say(1, b"second")
     assert other.warnings == []
-    of_life(wire, b"ours", 0, 300).say(1, b"third")
+    of_cluster(wire, b"ours", 0, 300).say(1, b"third")
     assert "has been replaced as member 0" in other.warnings[0]
 
 
@@ -446,9 +446,9 @@ def test_key_files_show_no_secret(tmp_path: Path) -> None:
 # A member's place moves only within one life
 
 
-def of_life(wire, life, index, place=None):
+def of_cluster(wire, cluster_id, index, place=None):
     member = wire.member(index, place=place)
-    member.channels.set_cluster_id(life)
+    member.channels.set_cluster_id(cluster_id)
     return member
 
 
@@ -471,8 +471,8 @@ def knock(wire, process, node, seconds):
 @pytest.mark.parametrize("trial_is_first", [False, True])
 def test_a_client_does_not_hear_a_restored_copy_with_the_same_keys(wire, trial_is_first):
     client = wire.client()
-    running = [of_life(wire, b"running", index) for index in range(3)]
-    trial = [of_life(wire, b"trial", index, 200 + index) for index in range(3)]
+    running = [of_cluster(wire, b"running", index) for index in range(3)]
+    trial = [of_cluster(wire, b"trial", index, 200 + index) for index in range(3)]
     for member in trial + running if trial_is_first else running + trial:
         assert says_to(member, client, b"from %d" % member.here) == (member in running)
     assert [client.endpoints[index] for index in range(3)] == [100, 101, 102]
@@ -480,38 +480,38 @@ def test_a_client_does_not_hear_a_restored_copy_with_the_same_keys(wire, trial_i
 
 
 def test_a_client_follows_a_move_that_one_listed_member_vouches_for(wire):
-    client, moved = wire.client(), of_life(wire, b"running", 2, 202)
+    client, moved = wire.client(), of_cluster(wire, b"running", 2, 202)
     assert not says_to(moved, client, b"early")
     assert "update the file" in client.warnings[-1]
-    assert says_to(of_life(wire, b"running", 1), client, b"listed")
+    assert says_to(of_cluster(wire, b"running", 1), client, b"listed")
     assert says_to(moved, client, b"moved")
     assert client.endpoints[2] == 202
 
 
 def test_a_client_drops_a_trial_on_a_former_machine_when_it_knows_better(wire):
     client = wire.client()
-    trial = [of_life(wire, b"trial", 2), of_life(wire, b"trial", 1, 201)]
+    trial = [of_cluster(wire, b"trial", 2), of_cluster(wire, b"trial", 1, 201)]
     assert all(says_to(member, client, b"from %d" % member.here) for member in trial)
-    assert says_to(of_life(wire, b"running", 0), client, b"running")
+    assert says_to(of_cluster(wire, b"running", 0), client, b"running")
     assert client.endpoints[1] == 101
     assert not says_to(trial[1], client, b"again")
 
 
 def test_a_client_goes_on_with_a_cluster_that_has_begun_anew(wire):
     client = wire.client()
-    for life in (b"former", b"new"):
-        assert all(says_to(of_life(wire, life, index), client, life + b"%d" % index) for index in range(3))
-    assert says_to(of_life(wire, b"new", 2, 202), client, b"moved")
+    for cluster_id in (b"former", b"new"):
+        assert all(says_to(of_cluster(wire, cluster_id, index), client, cluster_id + b"%d" % index) for index in range(3))
+    assert says_to(of_cluster(wire, b"new", 2, 202), client, b"moved")
 
 
 def test_a_replica_never_hears_another_life_from_another_place(wire):
-    member = of_life(wire, b"running", 0)
-    knock(wire, of_life(wire, b"trial", 1, 201), 0, seconds=5)
+    member = of_cluster(wire, b"running", 0)
+    knock(wire, of_cluster(wire, b"trial", 1, 201), 0, seconds=5)
     assert (member.heard, member.endpoints[1]) == ([], 101)
 
 
 def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wire):
-    member, former = of_life(wire, b"running", 0), of_life(wire, b"running", 1)
+    member, former = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1)
     former.say(0, b"here")
     new = wire.member(1, place=201)
     del wire.processes[101]
@@ -526,7 +526,7 @@ def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wi
 
 @pytest.mark.parametrize("way_in", ["restart", "listing"])
 def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its_next_pause(wire, way_in):
-    member, present = of_life(wire, b"running", 0), of_life(wire, b"running", 1)
+    member, present = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1)
     present.say(0, b"here")
     places, listed = member.channels.places, {1: 101}
     places.listed = listed.get
@@ -549,8 +549,8 @@ def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its
 
 
 def test_a_restart_at_the_same_place_is_heard_at_once(wire):
-    member = of_life(wire, b"running", 0)
-    of_life(wire, b"running", 1, 201).say(0, b"moved")
+    member = of_cluster(wire, b"running", 0)
+    of_cluster(wire, b"running", 1, 201).say(0, b"moved")
     wire.member(1, place=201).say(0, b"without state")
     assert member.heard == [(201, b"moved"), (201, b"without state")]
 
@@ -567,22 +567,22 @@ def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
 
 def test_the_life_outlasts_a_change_of_the_members_and_of_the_keys(wire):
     client = wire.client()
-    assert says_to(of_life(wire, b"running", 0), client, b"listed")
+    assert says_to(of_cluster(wire, b"running", 0), client, b"listed")
     client.channels.follow(3, 0)
     client.channels = SecureChannels(
         ALICE, None, 3, client, wire.random.randbytes, lambda: wire.now_ns, client.channels.instance, client.channels.places
     )
-    assert not says_to(of_life(wire, b"trial", 0, 200), client, b"trial")
-    assert says_to(of_life(wire, b"running", 0, 300), client, b"moved")
+    assert not says_to(of_cluster(wire, b"trial", 0, 200), client, b"trial")
+    assert says_to(of_cluster(wire, b"running", 0, 300), client, b"moved")
 
 
 def test_a_removed_member_does_not_take_the_place_of_the_one_that_has_its_index_now(wire):
-    member, heir, removed = of_life(wire, b"running", 0), of_life(wire, b"running", 1), of_life(wire, b"running", 1, 201)
+    member, heir, removed = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1), of_cluster(wire, b"running", 1, 201)
     member.channels.follow(3, 1)
     heir.say(0, b"behind, but listed")
     removed.say(0, b"removed")
     assert (member.heard, member.endpoints[1]) == ([(101, b"behind, but listed")], 101)
-    moved = of_life(wire, b"running", 1, 301)
+    moved = of_cluster(wire, b"running", 1, 301)
     moved.channels.follow(3, 1)
     moved.say(0, b"moved")
     assert member.endpoints[1] == 301

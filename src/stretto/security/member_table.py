@@ -72,7 +72,7 @@ class Holder:
 
     process: bytes
     place: int
-    life: bytes
+    cluster_id: bytes
     heard_ns: int
     epoch: int
     unanswered: int = 0
@@ -109,31 +109,31 @@ class MemberTable:
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last cluster ID received from its listed endpoint
         self._rivals: dict[int, _Rival] = {}  # by endpoint
-        self._former_life = b""  # the cluster ID before the last change of members
+        self._previous_cluster_id = b""  # the cluster ID before the last change of members
 
     @property
-    def life(self) -> bytes:
+    def cluster_id(self) -> bytes:
         """The cluster ID; empty if it is unknown, or if the members' reports are tied."""
         if self.own_cluster_id or not self._named:
-            return self.own_cluster_id or self._former_life
+            return self.own_cluster_id or self._previous_cluster_id
         (most, count), *others = Counter(self._named.values()).most_common(2)
         return b"" if others and others[0][1] == count else most
 
     def follow(self, epoch: int) -> None:
         """Forget all holders after a change of members, which renumbers them. The cluster ID stays."""
-        self.epoch, self._former_life = epoch, self.life
+        self.epoch, self._previous_cluster_id = epoch, self.cluster_id
         self._named.clear()
         self._rivals.clear()
         self.holders.clear()
 
     def judge(self, member: Address, new: Holder) -> Verdict:
         """Decide whether to accept a process that has proved its endpoint. If it is accepted, it becomes the member's holder."""
-        if new.life and new.place == self.listed(member):
-            self._named[member] = new.life
+        if new.cluster_id and new.place == self.listed(member):
+            self._named[member] = new.cluster_id
         holder, claim = self.holders.get(member), self._claim(member, new)
         is_there = holder is not None and (holder.process == new.process or holder.place == new.place)
-        if claim is _Claim.NONE and (self.life or self._named or not is_there):
-            return Verdict.OTHER_CLUSTER if self.life else Verdict.UNKNOWN_CLUSTER
+        if claim is _Claim.NONE and (self.cluster_id or self._named or not is_there):
+            return Verdict.OTHER_CLUSTER if self.cluster_id else Verdict.UNKNOWN_CLUSTER
         if new.epoch < self.epoch and new.place != self.listed(member):
             return Verdict.EARLIER_EPOCH
         if claim is _Claim.NO_CLUSTER_ID and self.own_cluster_id and not is_there and self._is_surplus(member, new):
@@ -152,7 +152,9 @@ class MemberTable:
         if rival is None or rival.process != new.process:
             rival = self._rivals[new.place] = _Rival(member, new.process, new.heard_ns, new.heard_ns)
         rival.heard_ns = new.heard_ns
-        rival.is_surplus |= holder is not None and holder.life == self.own_cluster_id and holder.heard_ns - rival.since_ns > _OVERLAP_NS
+        rival.is_surplus |= (
+            holder is not None and holder.cluster_id == self.own_cluster_id and holder.heard_ns - rival.since_ns > _OVERLAP_NS
+        )
         return rival.is_surplus
 
     def surplus(self, now_ns: int) -> list[tuple[Address, int]]:
@@ -166,11 +168,11 @@ class MemberTable:
         return [(member, place) for member, place in heard if place != self.listed(member)]
 
     def _claim(self, member: Address, holder: Holder) -> _Claim:
-        if holder.life and holder.life == self.life:
+        if holder.cluster_id and holder.cluster_id == self.cluster_id:
             return _Claim.OUR_CLUSTER
         if holder.place == self.listed(member):
             return _Claim.LISTED
-        return _Claim.NONE if holder.life else _Claim.NO_CLUSTER_ID
+        return _Claim.NONE if holder.cluster_id else _Claim.NO_CLUSTER_ID
 
     def hear(self, member: Address, now_ns: int) -> None:
         """Record a reply from the member's holder."""
@@ -188,7 +190,7 @@ class MemberTable:
 
     def drop_unknown_senders(self) -> list[Address]:
         """Forget the holders that have no claim, now that the cluster ID is known better. Returns their members."""
-        if not (self.life or self._named):
+        if not (self.cluster_id or self._named):
             return []
         dropped = [member for member, holder in self.holders.items() if self._claim(member, holder) is _Claim.NONE]
         for member in dropped:

@@ -293,8 +293,8 @@ def test_members_that_have_begun_separately_are_named():
     config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
     (kind,) = (kind for kind in KINDS if kind.name == "several_lives")
 
-    def said(*lives):
-        members = [{"metrics": {"status": "normal", "in_service": bool(life), "life": life}} for life in lives]
+    def said(*cluster_ids):
+        members = [{"metrics": {"status": "normal", "in_service": bool(life), "life": life}} for life in cluster_ids]
         return "".join(kind.find(Seen(config, members)))
 
     assert "replica 0; replicas 1, 2." in said("aa", "bb", "bb")

@@ -26,7 +26,7 @@ PLACE = ("127.0.0.1", 1)
 
 
 @pytest.mark.parametrize("life", [b"same", b"restored"])
-def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_begins(life, tmp_path, monkeypatch):
+def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_begins(cluster_id, tmp_path, monkeypatch):
     config, record = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"), EpochBegan(1, True)
     owner = config.data_digest(), 0
     with closing(DirectoryFiles(tmp_path)) as files:
@@ -34,12 +34,12 @@ def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_be
         store.append(record)
         store.sync()
     left = LastEpoch(Membership(2, b"", b"same", config.places, (1, 1, 1), 0, 9, b""), 0, owner, PLACE)
-    joined = Membership(1, b"", life, (PLACE,), (1,), 0, 5, b"")
+    joined = Membership(1, b"", cluster_id, (PLACE,), (1,), 0, 5, b"")
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, replace(start, membership=joined)))
     with closing(_Member(ADAPTIVE, config, NullMachine, PLACE, tmp_path, None, left, None, None)) as member:
         _, start = member.join(None, config, member.open(config, Start(), repair=False))
     with closing(Disk(tmp_path, ADAPTIVE, config, 0)) as disk:
-        assert list(start.records) == disk.take_records() == ([record] if life == b"same" else [])
+        assert list(start.records) == disk.take_records() == ([record] if cluster_id == b"same" else [])
 
 
 @pytest.mark.parametrize("epoch", [1, 2])

@@ -42,7 +42,7 @@ class ReplaceableClient(Protocol):
     def awaits_time(self) -> bool:
         """Whether replies with the time are due, which must be read without delay."""
 
-    def inherit(self, life: int, followed: Any) -> None:
+    def inherit(self, cluster_tag: int, followed: Any) -> None:
         """Start from the cluster tag and the seen epochs of another node."""
 
 
@@ -156,13 +156,13 @@ class ClientHost:
             counters=self._counters,
         )
 
-    def replace(self, life: int) -> None:
+    def replace(self, cluster_tag: int) -> None:
         """Replace a half-changed host and node by new ones that know this cluster tag. Outstanding calls never complete."""
         self.host.wire.stopped = True
         sockets = self.host.sockets.duplicate()  # new ones could not be opened while the network is down
         self.retire()
         self.host.failures.counts.clear()  # the new host may share the object
-        self._build(replace(self.state(), life=life), sockets)
+        self._build(replace(self.state(), life=cluster_tag), sockets)
         self._last_metrics = None
         self.host.start(self.node)
 

@@ -1,4 +1,4 @@
-"""The network monitor, which adapts a running node to these changes:.
+"""The network monitor, which adapts a running node to these changes.
 
 - A member's name gets another address. It is looked up from time to time, and soon if another endpoint uses the member's address, or if no
   member answers.
