@@ -70,7 +70,7 @@ _COOKIE_NS = 2_000_000_000
 _PERIOD_NS = 100_000_000
 _ANSWERS = 200
 """The approximate limit on answers to unknown senders in one `_PERIOD_NS`."""
-_PLACE_AND_SLOT = struct.Struct(">QQ")
+_ENDPOINT_AND_SLOT = struct.Struct(">QQ")
 _CHALLENGE = struct.Struct(f">Q{_COOKIE_BYTES}s")
 _NOT_KNOWN = "sealed by a process that is not known yet"
 _NOT_ITS_NAME = "sender does not match its key"
@@ -89,7 +89,7 @@ class ChannelOwner(Protocol):
     def place(self, node: Address, endpoint: int) -> None:
         """Record in `endpoints` that this node has proved to be at this endpoint."""
 
-    def warn_of(self, place: int, what: str) -> None:
+    def warn_of(self, endpoint: int, what: str) -> None:
         """Log "the node at this endpoint `what`", with a rate limit."""
 
 
@@ -140,10 +140,10 @@ class _Peer:
 
     __slots__ = ("instance", "name", "node", "numbers", "openers", "place", "secret")
 
-    def __init__(self, node: Address, place: int, secret: bytes, instance: bytes, numbers: Sequence[int]) -> None:
+    def __init__(self, node: Address, endpoint: int, secret: bytes, instance: bytes, numbers: Sequence[int]) -> None:
         self.node = node
         self.name = node.to_bytes(8, "big")  # as frames have it
-        self.place = place
+        self.place = endpoint
         self.secret = secret
         self.instance = instance
         self.numbers = numbers
@@ -278,11 +278,11 @@ class SecureChannels:
         messages of the handshake.
         """
         peers, opened = self._peers, []
-        for place, sealed in datagrams:
+        for endpoint, sealed in datagrams:
             peer = peers.get(sealed[8:START_BYTES])
             try:
                 if peer is None or sealed[3] >= WAYS:
-                    self._hear_other(place, sealed)
+                    self._hear_other(endpoint, sealed)
                     continue
                 opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
                 frame = opener.open(sealed)
@@ -290,8 +290,8 @@ class SecureChannels:
             except Refused as refused:
                 refuse(refused.reason)
                 continue
-            if place != peer.place:
-                self._challenge(place, sealed[8:START_BYTES])
+            if endpoint != peer.place:
+                self._challenge(endpoint, sealed[8:START_BYTES])
             opened.append((source, frame))
         return opened
 
@@ -320,55 +320,55 @@ class SecureChannels:
         opener = peer.openers[way] = Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
         return opener
 
-    def _hear_other(self, place: int, data: bytes) -> None:
+    def _hear_other(self, endpoint: int, data: bytes) -> None:
         """Handle a datagram that is no sealed frame of a known process. Raises Refused if it is no message of the handshake either."""
         if not data.startswith(MAGIC):
             if data.startswith(PROBE_MAGIC):  # other clusters may share the multicast group, but they do not send us probes
-                self._refuse(place, Why.NO_KEYS)
+                self._refuse(endpoint, Why.NO_KEYS)
             raise Refused("not sealed")
         if len(data) < START_BYTES or (data[3] < WAYS and len(data) < OVERHEAD_BYTES):
             raise Refused("datagram cut short")
         kind, process = data[3], data[8:START_BYTES]
         if kind == REFUSAL:
             if process == self._id and (why := refusal_in(data)) is not None:
-                self._owner.warn_of(place, f"rejects this one: {why.text}")
+                self._owner.warn_of(endpoint, f"rejects this one: {why.text}")
         elif data[4:8] != self._keys.cluster:
             if self._keys.cluster == cluster_apart(data[4:8]):  # members count this observer's address as theirs
-                self.places.on_unknown_sender(place)
+                self.places.on_unknown_sender(endpoint)
             elif kind != TO_ALL and data[4:8] != cluster_apart(self._keys.cluster):  # a new member may still have an observer's keys
-                self._refuse(place, Why.OTHER_CLUSTER, process)
+                self._refuse(endpoint, Why.OTHER_CLUSTER, process)
             raise Refused("sealed with the keys of another cluster")
         elif kind == CHALLENGE:
-            self._on_challenge(place, data)
+            self._on_challenge(endpoint, data)
         elif kind == INTRODUCTION:
-            self._on_introduction(place, data)
+            self._on_introduction(endpoint, data)
         else:
-            self._challenge(place, process)
+            self._challenge(endpoint, process)
             raise Refused(_NOT_KNOWN)
 
     # The handshake
 
-    def _challenge(self, place: int, process: bytes) -> None:
+    def _challenge(self, endpoint: int, process: bytes) -> None:
         """Ask the node at this endpoint to prove that it is this process. The challenge is shorter than any sealed frame."""
-        if self._may_answer(place):
+        if self._may_answer(endpoint):
             start = start_of(CHALLENGE, self._keys.cluster, process)
-            cookie = self._cookie(place, self._slot)
-            self._owner.send_control(place, start + _CHALLENGE.pack(self.node, cookie))
+            cookie = self._cookie(endpoint, self._slot)
+            self._owner.send_control(endpoint, start + _CHALLENGE.pack(self.node, cookie))
 
     @property
     def _slot(self) -> int:
         """The present period of cookies, counted from 1."""
         return self._now_ns() // _COOKIE_NS + 1
 
-    def _cookie(self, place: int, slot: int) -> bytes:
-        return blake2b(_PLACE_AND_SLOT.pack(place, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
+    def _cookie(self, endpoint: int, slot: int) -> bytes:
+        return blake2b(_ENDPOINT_AND_SLOT.pack(endpoint, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
 
-    def _may_answer(self, place: int) -> bool:
+    def _may_answer(self, endpoint: int) -> bool:
         """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""
-        is_members = any(self._owner.endpoints.get(member) == place for member in range(self._members))
+        is_members = any(self._owner.endpoints.get(member) == endpoint for member in range(self._members))
         return (self._to_members if is_members else self._to_strangers).answers(self._now_ns())
 
-    def _on_challenge(self, place: int, data: bytes) -> None:
+    def _on_challenge(self, endpoint: int, data: bytes) -> None:
         """Introduce this process to the challenger, and resend the frames that it has dropped."""
         if len(data) != START_BYTES + _CHALLENGE.size or data[8:START_BYTES] != self._id or not self._about_us.answers(self._now_ns()):
             return
@@ -381,34 +381,34 @@ class SecureChannels:
         who = self._keys.generation, self._role, self._name, self.instance
         body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_cluster_id, self.places.epoch))
         start = start_of(INTRODUCTION, self._keys.cluster, self._id)
-        self._owner.send_control(place, start + _proof(secret, start, body) + body)
-        if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # resend only to the proven endpoint
+        self._owner.send_control(endpoint, start + _proof(secret, start, body) + body)
+        if asker not in self._repeated and self._owner.endpoints.get(asker) == endpoint:  # resend only to the proven endpoint
             self._repeated.add(asker)
             for node, frames in self._recent:
                 for frame in frames if node in (asker, ALL) else ():
-                    self._owner.send_control(place, to_one.seal(frame))
+                    self._owner.send_control(endpoint, to_one.seal(frame))
 
-    def _on_introduction(self, place: int, data: bytes) -> None:
+    def _on_introduction(self, endpoint: int, data: bytes) -> None:
         """Register a process, or its new endpoint, if its proof is valid."""
         start, proof, body = data[:START_BYTES], data[START_BYTES : START_BYTES + TAG_BYTES], data[START_BYTES + TAG_BYTES :]
         try:
             told = _decode_introduction(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return
-        cookies = (self._cookie(place, self._slot), self._cookie(place, self._slot - 1))
+        cookies = (self._cookie(endpoint, self._slot), self._cookie(endpoint, self._slot - 1))
         if told.asker != self.node or len(told.numbers) != WAYS or told.cookie not in cookies:
             return
         secret, why = self._secret_of(told)
         if secret is None or not hmac.compare_digest(proof, _proof(secret, start, body)):
-            self._refuse(place, why, data[8:START_BYTES])
+            self._refuse(endpoint, why, data[8:START_BYTES])
             if told.role == _MEMBER and secret is None:
-                self.places.on_unknown_sender(place)
+                self.places.on_unknown_sender(endpoint)
             return
         process = data[8:START_BYTES]
         if process != _process_id(told.role, told.name, told.instance, told.generation):
             return
-        if told.role != _MEMBER or self._hears_member(int(told.name), Holder(process, place, told.life, self._now_ns(), told.epoch)):
-            self._meet(process, told, place, secret)
+        if told.role != _MEMBER or self._hears_member(int(told.name), Holder(process, endpoint, told.life, self._now_ns(), told.epoch)):
+            self._meet(process, told, endpoint, secret)
 
     def _hears_member(self, member: Address, new: Holder) -> bool:
         """Whether this process is accepted as the member. If another process holds the role, check whether that one is alive."""
@@ -417,11 +417,11 @@ class SecureChannels:
         self._drop_unknown_senders()
         if verdict is Verdict.HEARD:
             return True
-        self._owner.warn_of(new.place, f"is rejected as member {member}: {verdict.value}")
+        self._owner.warn_of(new.endpoint, f"is rejected as member {member}: {verdict.value}")
         if verdict is not Verdict.TAKEN:
-            places.on_unknown_sender(new.place)
+            places.on_unknown_sender(new.endpoint)
         elif member in places.holders and places.is_to_be_asked(member, self._now_ns()):
-            self._challenge(places.holders[member].place, places.holders[member].process)
+            self._challenge(places.holders[member].endpoint, places.holders[member].process)
         return False
 
     def _drop_unknown_senders(self) -> None:
@@ -448,22 +448,22 @@ class SecureChannels:
         known = told.generation in keys.secrets
         return keys.client_secret(told.generation, Role(told.role), told.name), Why.OTHER_KEY if known else Why.OLD_KEY
 
-    def _meet(self, process: bytes, told: _Introduction, place: int, secret: bytes) -> None:
+    def _meet(self, process: bytes, told: _Introduction, endpoint: int, secret: bytes) -> None:
         is_member = told.role == _MEMBER
         node = int(told.name) if is_member else _client_address(told.role, told.name, told.instance)
         peer = self._peers.get(process)
         if peer is not None:
-            peer.place = place  # it has moved; its numbers go on
+            peer.place = endpoint  # it has moved; its numbers go on
         else:
             if is_member:
-                self._replace_member(node, process, place)
+                self._replace_member(node, process, endpoint)
             else:
                 self._make_room(node)
                 self._clients[node] = _Client(process, secret, told.instance)
-            self._peers[process] = _Peer(node, place, secret, told.instance, told.numbers)
-        self._owner.place(node, place)
+            self._peers[process] = _Peer(node, endpoint, secret, told.instance, told.numbers)
+        self._owner.place(node, endpoint)
 
-    def _replace_member(self, node: Address, process: bytes, place: int) -> None:
+    def _replace_member(self, node: Address, process: bytes, endpoint: int) -> None:
         """Record that a member runs in another process now, and stop accepting the former process."""
         former = self._peers.pop(self._member_ids.get(node, b""), None)
         self._member_ids[node] = process
@@ -472,7 +472,7 @@ class SecureChannels:
             self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
         is_expected = node in self._succeeded
         self._succeeded.discard(node)
-        if former is not None and former.place != place and not is_expected:
+        if former is not None and former.place != endpoint and not is_expected:
             self._owner.warn_of(former.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
 
     def _make_room(self, node: Address) -> None:
@@ -487,11 +487,11 @@ class SecureChannels:
         for sealers in self._sealers:
             sealers.pop(node, None)
 
-    def _refuse(self, place: int, why: Why, process: bytes = bytes(8)) -> None:
+    def _refuse(self, endpoint: int, why: Why, process: bytes = bytes(8)) -> None:
         """Log why a node is rejected, and send it a refusal."""
-        if self._may_answer(place):
-            self._owner.warn_of(place, f"is rejected: {why.text}")
-            self._owner.send_control(place, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))
+        if self._may_answer(endpoint):
+            self._owner.warn_of(endpoint, f"is rejected: {why.text}")
+            self._owner.send_control(endpoint, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))
 
 
 def _process_id(role: int, name: str, instance: bytes, generation: int) -> bytes:

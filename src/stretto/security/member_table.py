@@ -71,7 +71,7 @@ class Holder:
     """
 
     process: bytes
-    place: int
+    endpoint: int
     cluster_id: bytes
     heard_ns: int
     epoch: int
@@ -100,7 +100,7 @@ class MemberTable:
     """
 
     def __init__(
-        self, listed: Callable[[Address], int | None], on_unknown_sender: Callable[[int], None] = lambda place: None, epoch: int = 0
+        self, listed: Callable[[Address], int | None], on_unknown_sender: Callable[[int], None] = lambda endpoint: None, epoch: int = 0
     ) -> None:
         self.epoch = epoch
         self.listed = listed
@@ -128,13 +128,13 @@ class MemberTable:
 
     def judge(self, member: Address, new: Holder) -> Verdict:
         """Decide whether to accept a process that has proved its endpoint. If it is accepted, it becomes the member's holder."""
-        if new.cluster_id and new.place == self.listed(member):
+        if new.cluster_id and new.endpoint == self.listed(member):
             self._named[member] = new.cluster_id
         holder, claim = self.holders.get(member), self._claim(member, new)
-        is_there = holder is not None and (holder.process == new.process or holder.place == new.place)
+        is_there = holder is not None and (holder.process == new.process or holder.endpoint == new.endpoint)
         if claim is _Claim.NONE and (self.cluster_id or self._named or not is_there):
             return Verdict.OTHER_CLUSTER if self.cluster_id else Verdict.UNKNOWN_CLUSTER
-        if new.epoch < self.epoch and new.place != self.listed(member):
+        if new.epoch < self.epoch and new.endpoint != self.listed(member):
             return Verdict.EARLIER_EPOCH
         if claim is _Claim.NO_CLUSTER_ID and self.own_cluster_id and not is_there and self._is_surplus(member, new):
             return Verdict.SURPLUS
@@ -148,9 +148,9 @@ class MemberTable:
 
     def _is_surplus(self, member: Address, new: Holder) -> bool:
         """Remember this process as a rival of the member. Returns whether the two have ever run at the same time."""
-        rival, holder = self._rivals.get(new.place), self.holders.get(member)
+        rival, holder = self._rivals.get(new.endpoint), self.holders.get(member)
         if rival is None or rival.process != new.process:
-            rival = self._rivals[new.place] = _Rival(member, new.process, new.heard_ns, new.heard_ns)
+            rival = self._rivals[new.endpoint] = _Rival(member, new.process, new.heard_ns, new.heard_ns)
         rival.heard_ns = new.heard_ns
         rival.is_surplus |= (
             holder is not None and holder.cluster_id == self.own_cluster_id and holder.heard_ns - rival.since_ns > _OVERLAP_NS
@@ -160,17 +160,17 @@ class MemberTable:
     def surplus(self, now_ns: int) -> list[tuple[Address, int]]:
         """The member and the endpoint of each process that still asks, and is refused as SURPLUS. Any thread may call this."""
         rivals = self._rivals.copy().items()
-        return [(rival.member, place) for place, rival in rivals if rival.is_surplus and now_ns - rival.heard_ns < _SILENCE_NS]
+        return [(rival.member, endpoint) for endpoint, rival in rivals if rival.is_surplus and now_ns - rival.heard_ns < _SILENCE_NS]
 
     def unlisted(self, now_ns: int) -> list[tuple[Address, int]]:
         """Each member that sends from another endpoint than its listed one, with that endpoint. Any thread may call this."""
-        heard = [(member, holder.place) for member, holder in self.holders.copy().items() if now_ns - holder.heard_ns < _SILENCE_NS]
-        return [(member, place) for member, place in heard if place != self.listed(member)]
+        heard = [(member, holder.endpoint) for member, holder in self.holders.copy().items() if now_ns - holder.heard_ns < _SILENCE_NS]
+        return [(member, endpoint) for member, endpoint in heard if endpoint != self.listed(member)]
 
     def _claim(self, member: Address, holder: Holder) -> _Claim:
         if holder.cluster_id and holder.cluster_id == self.cluster_id:
             return _Claim.OUR_CLUSTER
-        if holder.place == self.listed(member):
+        if holder.endpoint == self.listed(member):
             return _Claim.LISTED
         return _Claim.NONE if holder.cluster_id else _Claim.NO_CLUSTER_ID
 

@@ -98,18 +98,18 @@ def _read_segment(files: ReadableFiles, generation: int) -> tuple[File, bytes]:
 
 
 def _read(files: ReadableFiles, name: str, kind: bytes, generation: int) -> tuple[File, bytes]:
-    place = f"{files.place}/{name}"
+    path = f"{files.place}/{name}"
     try:
         data = files.read(name)
         header = decode_header(data)
     except FileNotFoundError:
-        raise Corrupt(place, 0, "the file is missing") from None
+        raise Corrupt(path, 0, "the file is missing") from None
     except BadHeader as bad:
-        raise Corrupt(place, 0, str(bad)) from None
+        raise Corrupt(path, 0, str(bad)) from None
     except OtherVersion as other:
-        raise ConfigurationError(f"{other}; use the Stretto that wrote it", file=place) from None
+        raise ConfigurationError(f"{other}; use the Stretto that wrote it", file=path) from None
     if (header.kind, header.generation) != (kind, generation):
-        raise Corrupt(place, 0, "the header belongs to another file")
+        raise Corrupt(path, 0, "the header belongs to another file")
     frames = list(frames_of(data, file_seed(data)))
     return File(name, header, len(data), frames, frames[-1].end if frames else HEADER_BYTES), data
 

@@ -8,8 +8,8 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.runtime.datadir.epoch_file import EPOCH, LastEpoch, read_epoch
 
-PLACE = ("127.0.0.1", 7_000)
-WRITTEN = LastEpoch(Membership(1, b"cluster!", b"life", (PLACE,), (5,), 2, 40, b"hash"), 5, (b"cluster!", 0), PLACE)
+ADDRESS = ("127.0.0.1", 7_000)
+WRITTEN = LastEpoch(Membership(1, b"cluster!", b"life", (ADDRESS,), (5,), 2, 40, b"hash"), 5, (b"cluster!", 0), ADDRESS)
 
 
 def test_no_flipped_bit_gives_another_epoch(tmp_path):

@@ -22,7 +22,7 @@ from stretto.runtime.server.replica import _Member, run_replica
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
 
-PLACE = ("127.0.0.1", 1)
+ADDRESS = ("127.0.0.1", 1)
 
 
 @pytest.mark.parametrize("life", [b"same", b"restored"])
@@ -33,10 +33,10 @@ def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_be
         store = Store(files, Identity(*owner, ADAPTIVE.data_name), ADAPTIVE.record_types)
         store.append(record)
         store.sync()
-    left = LastEpoch(Membership(2, b"", b"same", config.places, (1, 1, 1), 0, 9, b""), 0, owner, PLACE)
-    joined = Membership(1, b"", cluster_id, (PLACE,), (1,), 0, 5, b"")
+    left = LastEpoch(Membership(2, b"", b"same", config.places, (1, 1, 1), 0, 9, b""), 0, owner, ADDRESS)
+    joined = Membership(1, b"", cluster_id, (ADDRESS,), (1,), 0, 5, b"")
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, replace(start, membership=joined)))
-    with closing(_Member(ADAPTIVE, config, NullMachine, PLACE, tmp_path, None, left, None, None)) as member:
+    with closing(_Member(ADAPTIVE, config, NullMachine, ADDRESS, tmp_path, None, left, None, None)) as member:
         _, start = member.join(None, config, member.open(config, Start(), repair=False))
     with closing(Disk(tmp_path, ADAPTIVE, config, 0)) as disk:
         assert list(start.records) == disk.take_records() == ([record] if cluster_id == b"same" else [])
@@ -52,15 +52,15 @@ def test_the_directory_of_a_member_of_another_cluster_is_refused_at_the_start(tm
     monkeypatch.setattr("stretto.runtime.server.replica._process", Mock(side_effect=AssertionError("it starts")))
     north = north.with_members(Membership(epoch, north.digest(), b"ours", north.places, (1, 1, 1), 0, 5, b""))
     with pytest.raises(ConfigurationError, match=said):
-        run_replica(ADAPTIVE, north, PLACE, NullMachine, data=tmp_path)
+        run_replica(ADAPTIVE, north, ADDRESS, NullMachine, data=tmp_path)
 
 
 def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_joined(tmp_path, monkeypatch):
     place = "127.0.0.1", 2
     known = LastEpoch(Membership(1, b"", b"its", (place,), (1,), 0, 9, b""), 1, None, place)
-    joined = Start(membership=Membership(2, b"", b"ours", (PLACE,), (1,), 0, 5, b""))
+    joined = Start(membership=Membership(2, b"", b"ours", (ADDRESS,), (1,), 0, 5, b""))
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, joined))
-    member = _Member(ADAPTIVE, None, NullMachine, PLACE, tmp_path, None, known, None, None)
+    member = _Member(ADAPTIVE, None, NullMachine, ADDRESS, tmp_path, None, known, None, None)
     member._disk = Mock()
     with pytest.raises(ConfigurationError, match="another cluster of this name"):
         member.join(None, Mock(places=()), Start())
@@ -78,7 +78,7 @@ def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_jo
     ],
 )
 def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeypatch, host, started_with, resolved, is_refused):
-    members = Membership(1, bytes(8), bytes(16), ((host, 1), PLACE, ("127.0.0.2", 1)), (1, 1, 1), 0, 5, bytes(16))
+    members = Membership(1, bytes(8), bytes(16), ((host, 1), ADDRESS, ("127.0.0.2", 1)), (1, 1, 1), 0, 5, bytes(16))
     config = msgspec.structs.replace(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore"), keys="ring").with_members(members)
     said = {"membership": msgspec.to_builtins(members), "places": [f"{started_with}:1"], "listed_endpoints": {"0": f"{resolved}:1"}}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: said if index == 2 else None)

@@ -85,7 +85,7 @@ class ReadOnlyDirectory:
 
 def _make(directory: Path) -> None:
     """Make the directory and its parents durably, so that they exist after a power failure."""
-    missing = [place for place in (directory, *directory.parents) if not place.exists()]
+    missing = [path for path in (directory, *directory.parents) if not path.exists()]
     for made in reversed(missing):
         made.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
         with ExitStack() as opened:
@@ -325,7 +325,7 @@ class DirectoryFiles(ReadOnlyDirectory):
             if not os.fstat(self._descriptor).st_nlink:
                 self._directory.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
                 with ExitStack() as opened:
-                    new, parent = (_opened_directory(place, opened) for place in (self._directory, self._directory.parent))
+                    new, parent = (_opened_directory(path, opened) for path in (self._directory, self._directory.parent))
                     if os.listdir(new):
                         return False
                     fcntl.flock(new, fcntl.LOCK_EX | fcntl.LOCK_NB)

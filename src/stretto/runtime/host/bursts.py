@@ -232,8 +232,10 @@ class Bursts:
 
     def on_datagram(self, source: int, data: bytes) -> None:
         encryption = self._transport.encryption
-        for place, frame in [(source, data)] if encryption is None else encryption.channels.open([(source, data)], self._transport.refuse):
-            self._on_open_datagram(place, frame)
+        for endpoint, frame in (
+            [(source, data)] if encryption is None else encryption.channels.open([(source, data)], self._transport.refuse)
+        ):
+            self._on_open_datagram(endpoint, frame)
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
         assert self._transport.encryption is not None

@@ -76,7 +76,7 @@ class NetworkMonitor:
         self._answers = -1  # the number of lookups handled so far
         self._named = transport.sockets.names.known()  # the endpoints that those lookups gave
         self._moves: dict[Address, int] = {}  # those of them that are new, and not in use yet
-        self._heard = self._heard_ns = self._refused = self._probed_ns = self._placed_ns = 0
+        self._heard = self._heard_ns = self._refused = self._probed_ns = self._address_checked_ns = 0
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         self.inquiry = inquiry
@@ -144,7 +144,7 @@ class NetworkMonitor:
         if names.answers != self._answers:
             self._answers = names.answers
             self._note_moves()
-        self._place_members()
+        self._adopt_endpoints()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
             self._looked_up_ns = now_ns
             self._peers.warn_of_unknown_senders()
@@ -154,8 +154,8 @@ class NetworkMonitor:
         if now_ns - self._heard_ns > _SILENCE_NS:
             self.discover_members(self._peers.others)
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
-        if is_wrong or (self._member is not None and now_ns - self._placed_ns >= _AGAIN_NS):
-            self._placed_ns = now_ns
+        if is_wrong or (self._member is not None and now_ns - self._address_checked_ns >= _AGAIN_NS):
+            self._address_checked_ns = now_ns
             is_round_due |= self._follow_own_address()
         if is_round_due:
             self._probed_ns = now_ns
@@ -182,7 +182,7 @@ class NetworkMonitor:
         for text in self._unknown_members():
             self._failures.warn(text, text)
 
-    def _place_members(self) -> None:
+    def _adopt_endpoints(self) -> None:
         """Adopt the new endpoints, except those of members that have not moved."""
         for address, endpoint in tuple(self._moves.items()):
             former = self._peers.endpoints.get(address, endpoint)

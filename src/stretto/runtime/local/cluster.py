@@ -517,9 +517,9 @@ class LocalCluster:
             raise outdated(self.file, present)
         elsewhere = [index for index in dead if not self._has_data(index) or is_of_removed_member(self.data[index])]
         if self.config.epoch is not None and len(elsewhere) > self.config.n // 2:
-            places = ", ".join(f"{host}:{port}" for host, port in (self.config.places[index] for index in elsewhere))
+            host_ports = ", ".join(f"{host}:{port}" for host, port in (self.config.places[index] for index in elsewhere))
             what = "became a member elsewhere, and does" if len(elsewhere) == 1 else "became members elsewhere, and do"
-            raise ClusterFailure(f"{places} {what} not answer; start it where the data is")
+            raise ClusterFailure(f"{host_ports} {what} not answer; start it where the data is")
 
     def _refuse_taken_ports(self, addresses: list[int]) -> None:
         """Raise ConfigurationError with the holder if a port is taken. If this directory is a copy, that may be the original's replica."""
@@ -566,8 +566,8 @@ class LocalCluster:
         left = [index for index in range(n) if damaged and index not in damaged and self._may_have_state(index)]
         if damaged and len(left) <= n // 2:
             which = f"replica{'s' * (len(damaged) > 1)} {', '.join(map(str, damaged))}"
-            places = [f"{host}:{port}" for host, port in self.config.places]
-            intact = " ".join(places[index] if self.state(index) == "running" else str(self.data[index]) for index in left)
+            host_ports = [f"{host}:{port}" for host, port in self.config.places]
+            intact = " ".join(host_ports[index] if self.state(index) == "running" else str(self.data[index]) for index in left)
             advice = f"To save what is intact: stretto backup rescue {intact} FILE" if left else "Restore the cluster from a backup"
             raise ClusterFailure(
                 f"the data of {which} is damaged, and no majority would be left to recover from: nothing was set aside. To see the damage: "

@@ -27,7 +27,7 @@ def file_names(directory: Path, config: ClusterConfig) -> list[str]:
                 present = dict(zip(epoch.membership.replicas, config.with_members(epoch.membership).places, strict=True))
                 kept[present.get(epoch.place, epoch.place) if epoch.place else None] = data.stem
     others = (name for number in count() if (name := f"replica-{number}") not in kept.values())
-    names = [kept.get(place) or next(others) for place in config.places]
+    names = [kept.get(host_port) or next(others) for host_port in config.places]
     return names + [f"sequencer-{index}" for index in range(len(config.sequencers))]
 
 

@@ -53,7 +53,7 @@ class WebServer:
 
     def __init__(
         self,
-        place: tuple[str, int],
+        address: tuple[str, int],
         answer: Callable[[str], Response],
         log: logging.Logger,
         *,
@@ -64,9 +64,9 @@ class WebServer:
     ) -> None:
         handler = type("Handler", (_Handler,), {"answer": staticmethod(answer), "token": token, "probes": probes, "log": log})
         try:
-            self._server = _Server(place, handler, tls, log)
+            self._server = _Server(address, handler, tls, log)
         except OSError as error:
-            raise ConfigurationError(f"cannot listen on {place[0]}:{place[1]}: {error.strerror or error}", key=key) from None
+            raise ConfigurationError(f"cannot listen on {address[0]}:{address[1]}: {error.strerror or error}", key=key) from None
         self.port: int = self._server.server_address[1]
 
     def _serve(self) -> None:
@@ -92,13 +92,13 @@ class _Server(ThreadingTCPServer):
     allow_reuse_address = daemon_threads = True
     block_on_close = False
 
-    def __init__(self, place: tuple[str, int], handler: type[_Handler], tls: ssl.SSLContext | None, log: logging.Logger) -> None:
-        if ":" in place[0]:
+    def __init__(self, address: tuple[str, int], handler: type[_Handler], tls: ssl.SSLContext | None, log: logging.Logger) -> None:
+        if ":" in address[0]:
             self.address_family = socket.AF_INET6
         self._tls = tls
         self._log = log
         self._open: deque[socket.socket] = deque()
-        super().__init__(place, handler)
+        super().__init__(address, handler)
 
     def get_request(self) -> tuple[Any, Any]:
         """Accept a connection. If the system lacks resources, it stays in the backlog and is accepted after a pause."""

@@ -36,8 +36,8 @@ def occupation(host: NodeHost) -> dict[str, Any]:
 
 
 def _occupation_with(request: Any, position: int) -> dict[str, Any]:
-    place = {"position": position, "session": request.session, "number": request.number}
-    return {"with": "the last operation of the log, or what followed it", **_described(request.operations), **place}
+    location = {"position": position, "session": request.session, "number": request.number}
+    return {"with": "the last operation of the log, or what followed it", **_described(request.operations), **location}
 
 
 def _described(operations: Sequence[bytes]) -> dict[str, Any]:

@@ -28,13 +28,13 @@ _AGAIN_S = 1.0
 """The time between two checks whether the members know this process's address, in seconds."""
 
 
-def is_from_previous_cluster(config: ClusterConfig, place: HostPort, known: LastEpoch) -> bool:
+def is_from_previous_cluster(config: ClusterConfig, host_port: HostPort, known: LastEpoch) -> bool:
     """Whether the directory is a removed member's, and the replicas of `config` report another cluster ID, as after a restore.
 
     The members that the directory names may all be gone then, so this process must announce itself
     to those of `config`.
     """
-    if place in config.places or place in known.membership.replicas:
+    if host_port in config.places or host_port in known.membership.replicas:
         return False
     return fetch_cluster_id(config) not in ("", known.membership.life.hex())
 
@@ -44,33 +44,37 @@ def fetch_cluster_id(config: ClusterConfig) -> str:
     return served_cluster_id(config, statuses_of(ask_members(config)))
 
 
-def present_config(config: ClusterConfig, place: HostPort, known: LastEpoch, data: Path | None) -> ClusterConfig:
-    """The configuration of the replica at `place` in the epoch that its directory knows.
+def present_config(config: ClusterConfig, host_port: HostPort, known: LastEpoch, data: Path | None) -> ClusterConfig:
+    """The configuration of the replica at `host_port` in the epoch that its directory knows.
 
     Edited addresses count, unless they leave out this member. Raises ConfigurationError if the directory is that of another member.
     """
     named = known.membership.replicas
-    is_left_out = place in named and place not in config.places
+    is_left_out = host_port in named and host_port not in config.places
     config = (msgspec.structs.replace(config, epoch=None) if is_left_out else config).with_members(known.membership)
-    if place in config.places and known.place in named and (index := config.places.index(place)) != (owner := named.index(known.place)):
+    if (
+        host_port in config.places
+        and known.place in named
+        and (index := config.places.index(host_port)) != (owner := named.index(known.place))
+    ):
         host, port = config.places[owner]
         raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, but this is replica {index}", file=data)
     return config
 
 
-def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: Membership) -> None:
-    """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
+def refuse_previous_address(config: ClusterConfig, host_port: HostPort, membership: Membership) -> None:
+    """Raise ConfigurationError if the log names a member at `host_port`, and another member's file has moved it elsewhere. Asks them.
 
     With keys, a process that starts empty there would be accepted as that member, and take its vote.
     """
-    if not config.keys or place not in membership.replicas:
+    if not config.keys or host_port not in membership.replicas:
         return
-    index, own = config.places.index(place), f"{place[0]}:{place[1]}"
+    index, own = config.places.index(host_port), f"{host_port[0]}:{host_port[1]}"
     others = [other for other in range(config.n) if other != index]
     for status in side_by_side(lambda other: status_or_silent(config, other, _PATIENCE_S), others):
         if index >= len(status.places) or status.membership != membership:
             continue
-        if not is_ipv4(place[0]) and status.places[index] == own:  # a name may resolve to a former address for a while
+        if not is_ipv4(host_port[0]) and status.places[index] == own:  # a name may resolve to a former address for a while
             continue
         listed = status.listed_endpoints.get(str(index))
         if listed not in (None, text_of(member_endpoint(config, index))):
@@ -81,18 +85,18 @@ def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: 
             )
 
 
-async def confirmed(config: ClusterConfig, place: HostPort, endpoint: str) -> Membership:
-    """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `place`.
+async def confirmed(config: ClusterConfig, host_port: HostPort, endpoint: str) -> Membership:
+    """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `host_port`.
 
     A process without data learns only so that it is that member, and not an outsider that somebody has written into one file. The members
     may still send to the former address; they follow when this process sends as the member.
     """
-    index = str(config.places.index(place))
+    index = str(config.places.index(host_port))
     while True:
         with suppress(RuntimeError, OSError):  # there is no thread or file now
             answers = statuses_of(await asyncio.to_thread(ask_members, config))
             known = [status.membership for status in answers if status.listed_endpoints.get(index) == endpoint]
-            moved = [each for each in known if each is not None and place not in each.replicas and config.with_members(each) == config]
+            moved = [each for each in known if each is not None and host_port not in each.replicas and config.with_members(each) == config]
             if len(moved) > config.n // 2:
                 return moved[0]
         await asyncio.sleep(_AGAIN_S)

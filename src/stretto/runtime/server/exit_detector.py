@@ -84,8 +84,8 @@ class ExitWatch:
 class ExitDetector:
     """Detects the exits of other members, for as long as the process's event loop runs."""
 
-    def __init__(self, place: HostPort) -> None:
-        self._place = place
+    def __init__(self, host_port: HostPort) -> None:
+        self._host_port = host_port
         self._host: NodeHost | None = None
         self._addresses: dict[HostPort, Address] = {}
         self._held: dict[HostPort, tuple[ExitWatch, asyncio.Task[None]]] = {}
@@ -93,25 +93,25 @@ class ExitDetector:
     def follow(self, host: NodeHost) -> None:
         """Watch the other members of this host's configuration from now on, and notify its node of their exits."""
         self._host = host
-        self._addresses = {_place_of(member): address for address, member in enumerate(host.config.members)}
-        self._addresses.pop(self._place, None)
-        for place in self._held.keys() - self._addresses.keys():
-            self._held.pop(place)[1].cancel()
-        for place in self._addresses:
-            if place not in self._held:
-                tripwire = ExitWatch(partial(self._endpoint, place), partial(self._tell, place))
-                self._held[place] = tripwire, host.loop.create_task(tripwire.hold())
-            elif self._held[place][0].has_ended:
-                self._tell(place)
+        self._addresses = {_host_port_of(member): address for address, member in enumerate(host.config.members)}
+        self._addresses.pop(self._host_port, None)
+        for host_port in self._held.keys() - self._addresses.keys():
+            self._held.pop(host_port)[1].cancel()
+        for host_port in self._addresses:
+            if host_port not in self._held:
+                tripwire = ExitWatch(partial(self._endpoint, host_port), partial(self._tell, host_port))
+                self._held[host_port] = tripwire, host.loop.create_task(tripwire.hold())
+            elif self._held[host_port][0].has_ended:
+                self._tell(host_port)
 
-    def _endpoint(self, place: HostPort) -> int | None:
+    def _endpoint(self, host_port: HostPort) -> int | None:
         assert self._host is not None
-        return self._host.peers.endpoints.get(self._addresses[place])
+        return self._host.peers.endpoints.get(self._addresses[host_port])
 
-    def _tell(self, place: HostPort) -> None:
+    def _tell(self, host_port: HostPort) -> None:
         assert self._host is not None
-        self._host.tell(self._addresses[place], Ended())
+        self._host.tell(self._addresses[host_port], Ended())
 
 
-def _place_of(member: Member) -> HostPort:
+def _host_port_of(member: Member) -> HostPort:
     return member.host, member.port

@@ -91,14 +91,14 @@ class HttpEndpoints:
     def _listen(self) -> None:
         http = self._config.http
         assert http is not None
-        place, token = http.place(self._port), self._token or http.token
+        address, token = http.place(self._port), self._token or http.token
         files = (Path(file) if file else None for file in (http.certificate, http.key))
         try:
-            tls = tls_context(place[0], *files, has_secret=bool(token), insecure=http.insecure, problems=self._problems)
+            tls = tls_context(address[0], *files, has_secret=bool(token), insecure=http.insecure, problems=self._problems)
         except ConfigurationError as error:
             raise ConfigurationError(error.reason, key="http", file=error.file) from None
         log = logging.getLogger("stretto.replica.http")
-        self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
+        self._opened.enter_context(WebServer(address, self._answer, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
         self._is_listening = True
 
     def _answer(self, path: str) -> Response:

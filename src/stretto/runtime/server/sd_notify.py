@@ -44,7 +44,7 @@ def extend_timeout(seconds: int) -> None:
 
 
 def _notify(message: bytes) -> None:
-    place = os.environ.get("NOTIFY_SOCKET")
-    if place:
+    address = os.environ.get("NOTIFY_SOCKET")
+    if address:
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
-            supervisor.sendto(message, place.replace("@", "\0", 1) if place.startswith("@") else place)
+            supervisor.sendto(message, address.replace("@", "\0", 1) if address.startswith("@") else address)

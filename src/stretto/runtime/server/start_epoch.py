@@ -30,33 +30,33 @@ from stretto.runtime.datadir.epoch_file import LastEpoch, first_config
 _POLL_INTERVAL_S = 0.5
 
 
-def earlier_config(listed: ClusterConfig, place: HostPort, data: Path | None, known: LastEpoch | None) -> ClusterConfig | None:
-    """Return the configuration of the earlier epoch in which the replica at `place` starts; None if it joins the `listed` one directly.
+def earlier_config(listed: ClusterConfig, host_port: HostPort, data: Path | None, known: LastEpoch | None) -> ClusterConfig | None:
+    """Return the configuration of the earlier epoch in which the replica at `host_port` starts; None if it joins the `listed` one directly.
 
     May ask the members for their status.
     """
     if known is None and (data is None or is_blank(data)):
-        if place not in listed.places or any(status.life and not status.is_recreating for status in statuses_of(ask_members(listed))):
+        if host_port not in listed.places or any(status.life and not status.is_recreating for status in statuses_of(ask_members(listed))):
             return None
         return listed.for_bootstrap()
-    stored = _stored_config(listed, place, data, known) if data is not None and listed.durability == "disk" else None
-    if stored is not None and place not in listed.places:  # a removed member is needed only if it alone knows of the change
+    stored = _stored_config(listed, host_port, data, known) if data is not None and listed.durability == "disk" else None
+    if stored is not None and host_port not in listed.places:  # a removed member is needed only if it alone knows of the change
         return None if any(status.epoch >= listed.epoch_number for status in statuses_of(ask_members(listed))) else stored
     return stored
 
 
-def _stored_config(listed: ClusterConfig, place: HostPort, data: Path, known: LastEpoch | None) -> ClusterConfig | None:
-    """The configuration with which the data was written; None unless it is the data of this cluster's member at `place`."""
+def _stored_config(listed: ClusterConfig, host_port: HostPort, data: Path, known: LastEpoch | None) -> ClusterConfig | None:
+    """The configuration with which the data was written; None unless it is the data of this cluster's member at `host_port`."""
     last, cluster = read_last_config(data), listed.cluster_digest()
     if known is not None:
         config = listed.with_members(known.membership)
         if known.membership.cluster != cluster or known.place not in config.places:
             return None
         if last is not None and last.epoch == config.epoch:  # it has the addresses that were edited during the epoch
-            return _with_addresses(config, last.replicas) if last.address == place else None
-        return config if known.place == place else None
+            return _with_addresses(config, last.replicas) if last.address == host_port else None
+        return config if known.place == host_port else None
     first, identity = first_config(listed), stored_identity(data)
-    if first is None or identity is None or (last is not None and last.address != place):
+    if first is None or identity is None or (last is not None and last.address != host_port):
         return None
     if last is not None and last.epoch == Epoch(0, cluster.hex()):  # a restore was interrupted
         return _with_addresses(listed, last.replicas).for_bootstrap()
@@ -65,9 +65,9 @@ def _stored_config(listed: ClusterConfig, place: HostPort, data: Path, known: La
     if last is not None:
         return _with_addresses(first, last.replicas) if last.epoch is None else None
     # Release 0.1 did not record the first members. Any present member can stand in for a peer, which is only asked for its status.
-    peers = list(islice(cycle(other for other in listed.places if other != place), first.n - 1))
-    peers.insert(identity.index, place)
-    return _with_addresses(first, peers) if place in listed.places and len(peers) == first.n else None
+    peers = list(islice(cycle(other for other in listed.places if other != host_port), first.n - 1))
+    peers.insert(identity.index, host_port)
+    return _with_addresses(first, peers) if host_port in listed.places and len(peers) == first.n else None
 
 
 def _with_addresses(config: ClusterConfig, addresses: Sequence[HostPort]) -> ClusterConfig:
@@ -84,11 +84,11 @@ async def follow_members(listed: ClusterConfig, succeed: Callable[[Membership], 
         await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-def check_owner(incarnation: int, membership: Membership, place: HostPort, data: Path | None) -> None:
-    """Raise ConfigurationError unless the member at `place` has this incarnation. For data that does not record its own address."""
-    if membership.incarnations[membership.replicas.index(place)] != incarnation:
+def check_owner(incarnation: int, membership: Membership, host_port: HostPort, data: Path | None) -> None:
+    """Raise ConfigurationError unless the member at `host_port` has this incarnation. For data that does not record its own address."""
+    if membership.incarnations[membership.replicas.index(host_port)] != incarnation:
         raise ConfigurationError(
-            f"does not hold the latest data of the member {place[0]}:{place[1]}: check --at and --data, or move the directory away to"
-            " recover from the others",
+            f"does not hold the latest data of the member {host_port[0]}:{host_port[1]}: check --at and --data, or move the directory away"
+            " to recover from the others",
             file=data,
         )

@@ -119,14 +119,14 @@ class LogThread(logging.Handler):
         """Go on in a new file, if ours has been moved away or removed."""
         if self._file is None:
             return
-        ours = _place(os.fstat(self._descriptor))
+        ours = _file_id(os.fstat(self._descriptor))
         with suppress(FileNotFoundError):
-            if _place(os.stat(self._file)) == ours:
+            if _file_id(os.stat(self._file)) == ours:
                 return
         former, self._descriptor = self._descriptor, _opened(self._file)
         for standard in _STANDARD:
             with suppress(OSError):  # it may be closed
-                if _place(os.fstat(standard)) == ours:
+                if _file_id(os.fstat(standard)) == ours:
                     os.dup2(self._descriptor, standard)
         os.close(former)
 
@@ -145,7 +145,7 @@ def _opened(file: Path) -> int:
     return open_private(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK)
 
 
-def _place(status: os.stat_result) -> tuple[int, int]:
+def _file_id(status: os.stat_result) -> tuple[int, int]:
     return status.st_dev, status.st_ino
 
 

@@ -35,7 +35,7 @@ class PidFile:
     def write(self, pid: int) -> None:
         """Record a process that was just started."""
         with self.path.open("w", encoding="ascii") as file:
-            print(pid, _start_time(pid) or 0, *_place(file), file=file)
+            print(pid, _start_time(pid) or 0, *_file_id(file), file=file)
 
     def start(self, command: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
         """Start a command that may outlive this process, and record it. Its output goes to `log`.
@@ -105,8 +105,8 @@ class PidFile:
         """The id and the start time that were recorded; None if there is no such file, or if it is a copy."""
         try:
             with self.path.open(encoding="ascii") as file:
-                pid, started, *place = map(int, file.read().split())
-                is_copy = tuple(place) != _place(file) if place else self._logs_elsewhere(pid)  # the first release wrote no inode
+                pid, started, *file_id = map(int, file.read().split())
+                is_copy = tuple(file_id) != _file_id(file) if file_id else self._logs_elsewhere(pid)  # the first release wrote no inode
                 return None if is_copy else (pid, started)
         except (FileNotFoundError, ValueError):
             return None
@@ -127,7 +127,7 @@ def _system_call(*arguments: int) -> int:
     return result
 
 
-def _place(file: IO[str]) -> tuple[int, int]:
+def _file_id(file: IO[str]) -> tuple[int, int]:
     """The device and the inode of an open file."""
     status = os.fstat(file.fileno())
     return status.st_dev, status.st_ino
