@@ -509,7 +509,7 @@ def test_empty_member_follows_no_unknown_sender_while_a_peer_may_have_another_cl
     told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}}
     first, third = map(told.get, peers.split())
     monkeypatch.setattr("stretto.runtime.admin.discovery.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
-    monkeypatch.setattr("stretto.runtime.admin.discovery._answers", lambda _: list(map(decode_status, [first, None, third])))
+    monkeypatch.setattr("stretto.runtime.admin.discovery._fetch_statuses", lambda _: list(map(decode_status, [first, None, third])))
     inquiry = Discovery(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
     inquiry._ask([stranger], [stranger])
     assert followed == [later] * follows

@@ -410,7 +410,7 @@ def test_when_the_members_change_another_process_is_expected_once(wire):
 
 
 def test_junk_is_bounded(wire: Wire) -> None:
-    """Unknown names get no more answers than the budget allows, and leave nothing behind."""
+    """Unknown names get no more replies than the budget allows, and leave nothing behind."""
     member, client = acquainted(wire)
     sent = len(wire.recorded)
     (sealed,) = client.channels.seal(0, [bytes(100)])

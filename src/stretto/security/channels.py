@@ -21,7 +21,7 @@ frames of an unknown process:
       |----Introduction---------->|   role, name and instance, the cookie, and the numbers that its frames have reached
       |----the last frames again->|
 
-The cookie is derived from the endpoint that the frame came from, so the receiver keeps no state for senders that do not answer. Frames with
+The cookie is derived from the endpoint that the frame came from, so the receiver keeps no state for senders that do not reply. Frames with
 lower numbers than the introduction names are dropped, so recorded frames cannot be replayed. After that, each number counts once.
 
 A member also names its cluster ID and epoch. `stretto.security.member_table` decides by these whether it is accepted from its endpoint.
@@ -68,8 +68,8 @@ _MAX_CLIENTS = 16_384
 _COOKIE_NS = 2_000_000_000
 """The least time for which a cookie is valid, in nanoseconds. It is valid for at most twice as long."""
 _PERIOD_NS = 100_000_000
-_ANSWERS = 200
-"""The approximate limit on answers to unknown senders in one `_PERIOD_NS`."""
+_MAX_REPLIES = 200
+"""The approximate limit on replies to unknown senders in one `_PERIOD_NS`."""
 _ENDPOINT_AND_SLOT = struct.Struct(">QQ")
 _CHALLENGE = struct.Struct(f">Q{_COOKIE_BYTES}s")
 _NOT_KNOWN = "sealed by a process that is not known yet"
@@ -116,8 +116,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_introduction = msgspec.msgpack.Decoder(_Introduction).decode
 
 
-class _Thrift:
-    """A rate limiter against floods: under load it answers only every n-th question, so that no sender is sure to be left out."""
+class _RateLimiter:
+    """A rate limiter against floods: under load it answers only every n-th request, so that no sender is sure to be left out."""
 
     __slots__ = ("_asked", "_every", "_until_ns")
 
@@ -125,14 +125,14 @@ class _Thrift:
         self._asked = self._until_ns = 0
         self._every = 1
 
-    def answers(self, now_ns: int) -> bool:
-        """Whether to answer the question that has come now."""
+    def allows(self, now_ns: int) -> bool:
+        """Whether to answer the request that has come now."""
         if now_ns >= self._until_ns:
             is_next = now_ns < self._until_ns + _PERIOD_NS
-            self._every = 1 + self._asked // _ANSWERS if is_next else 1
+            self._every = 1 + self._asked // _MAX_REPLIES if is_next else 1
             self._asked, self._until_ns = 0, now_ns + _PERIOD_NS
         self._asked += 1
-        return self._asked % self._every == 0 and self._asked <= self._every * 2 * _ANSWERS
+        return self._asked % self._every == 0 and self._asked <= self._every * 2 * _MAX_REPLIES
 
 
 class _Peer:
@@ -199,7 +199,7 @@ class SecureChannels:
         self.node = _client_address(self._role, self._name, self.instance) if member is None else member
         self._id = _process_id(self._role, self._name, self.instance, keys.generation)
         self._cookie_key = random_bytes(INSTANCE_BYTES)
-        self._to_strangers, self._to_members, self._about_us = _Thrift(), _Thrift(), _Thrift()
+        self._to_strangers, self._to_members, self._about_us = _RateLimiter(), _RateLimiter(), _RateLimiter()
         self._peers: dict[bytes, _Peer] = {}  # by the process id in frames
         self._clients: dict[Address, _Client] = {}
         self._member_ids: dict[Address, bytes] = {}
@@ -282,7 +282,7 @@ class SecureChannels:
             peer = peers.get(sealed[8:START_BYTES])
             try:
                 if peer is None or sealed[3] >= WAYS:
-                    self._hear_other(endpoint, sealed)
+                    self._on_other_datagram(endpoint, sealed)
                     continue
                 opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
                 frame = opener.open(sealed)
@@ -320,7 +320,7 @@ class SecureChannels:
         opener = peer.openers[way] = Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
         return opener
 
-    def _hear_other(self, endpoint: int, data: bytes) -> None:
+    def _on_other_datagram(self, endpoint: int, data: bytes) -> None:
         """Handle a datagram that is no sealed frame of a known process. Raises Refused if it is no message of the handshake either."""
         if not data.startswith(MAGIC):
             if data.startswith(PROBE_MAGIC):  # other clusters may share the multicast group, but they do not send us probes
@@ -350,7 +350,7 @@ class SecureChannels:
 
     def _challenge(self, endpoint: int, process: bytes) -> None:
         """Ask the node at this endpoint to prove that it is this process. The challenge is shorter than any sealed frame."""
-        if self._may_answer(endpoint):
+        if self._may_reply(endpoint):
             start = start_of(CHALLENGE, self._keys.cluster, process)
             cookie = self._cookie(endpoint, self._slot)
             self._owner.send_control(endpoint, start + _CHALLENGE.pack(self.node, cookie))
@@ -363,14 +363,14 @@ class SecureChannels:
     def _cookie(self, endpoint: int, slot: int) -> bytes:
         return blake2b(_ENDPOINT_AND_SLOT.pack(endpoint, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
 
-    def _may_answer(self, endpoint: int) -> bool:
+    def _may_reply(self, endpoint: int) -> bool:
         """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""
         is_members = any(self._owner.endpoints.get(member) == endpoint for member in range(self._members))
-        return (self._to_members if is_members else self._to_strangers).answers(self._now_ns())
+        return (self._to_members if is_members else self._to_strangers).allows(self._now_ns())
 
     def _on_challenge(self, endpoint: int, data: bytes) -> None:
         """Introduce this process to the challenger, and resend the frames that it has dropped."""
-        if len(data) != START_BYTES + _CHALLENGE.size or data[8:START_BYTES] != self._id or not self._about_us.answers(self._now_ns()):
+        if len(data) != START_BYTES + _CHALLENGE.size or data[8:START_BYTES] != self._id or not self._about_us.allows(self._now_ns()):
             return
         asker, cookie = _CHALLENGE.unpack_from(data, START_BYTES)
         to_one, to_all, by_stream = self._sealer_for(asker, TO_ONE), self._sealers[TO_ONE][ALL], self._sealer_for(asker, BY_STREAM)
@@ -392,30 +392,32 @@ class SecureChannels:
         """Register a process, or its new endpoint, if its proof is valid."""
         start, proof, body = data[:START_BYTES], data[START_BYTES : START_BYTES + TAG_BYTES], data[START_BYTES + TAG_BYTES :]
         try:
-            told = _decode_introduction(body)
+            intro = _decode_introduction(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return
         cookies = (self._cookie(endpoint, self._slot), self._cookie(endpoint, self._slot - 1))
-        if told.asker != self.node or len(told.numbers) != WAYS or told.cookie not in cookies:
+        if intro.asker != self.node or len(intro.numbers) != WAYS or intro.cookie not in cookies:
             return
-        secret, why = self._secret_of(told)
+        secret, why = self._secret_of(intro)
         if secret is None or not hmac.compare_digest(proof, _proof(secret, start, body)):
             self._refuse(endpoint, why, data[8:START_BYTES])
-            if told.role == _MEMBER and secret is None:
+            if intro.role == _MEMBER and secret is None:
                 self.places.on_unknown_sender(endpoint)
             return
         process = data[8:START_BYTES]
-        if process != _process_id(told.role, told.name, told.instance, told.generation):
+        if process != _process_id(intro.role, intro.name, intro.instance, intro.generation):
             return
-        if told.role != _MEMBER or self._hears_member(int(told.name), Holder(process, endpoint, told.life, self._now_ns(), told.epoch)):
-            self._meet(process, told, endpoint, secret)
+        if intro.role != _MEMBER or self._accepts_member(
+            int(intro.name), Holder(process, endpoint, intro.life, self._now_ns(), intro.epoch)
+        ):
+            self._meet(process, intro, endpoint, secret)
 
-    def _hears_member(self, member: Address, new: Holder) -> bool:
+    def _accepts_member(self, member: Address, new: Holder) -> bool:
         """Whether this process is accepted as the member. If another process holds the role, check whether that one is alive."""
         places = self.places
         verdict = places.judge(member, new)
         self._drop_unknown_senders()
-        if verdict is Verdict.HEARD:
+        if verdict is Verdict.ACCEPTED:
             return True
         self._owner.warn_of(new.endpoint, f"is rejected as member {member}: {verdict.value}")
         if verdict is not Verdict.TAKEN:
@@ -434,23 +436,23 @@ class SecureChannels:
             if (listed := self.places.listed(member)) is not None:
                 self._owner.place(member, listed)
 
-    def _secret_of(self, told: _Introduction) -> tuple[bytes | None, Why]:
+    def _secret_of(self, intro: _Introduction) -> tuple[bytes | None, Why]:
         """The secret that the introduced process must have, or None if its name is not accepted; and the reason to give for a refusal."""
         keys = self._keys
-        if told.role == _MEMBER:
-            if told.name not in map(str, range(self._members)):
+        if intro.role == _MEMBER:
+            if intro.name not in map(str, range(self._members)):
                 return None, Why.NO_MEMBER
-            return keys.members_secret(told.generation) if self._role == _MEMBER else self._secret, Why.OLD_KEY
+            return keys.members_secret(intro.generation) if self._role == _MEMBER else self._secret, Why.OLD_KEY
         if self._role != _MEMBER or isinstance(keys, ClientKey):
             return None, Why.OTHER_KEY
-        if keys.is_revoked(told.name):
+        if keys.is_revoked(intro.name):
             return None, Why.REVOKED
-        known = told.generation in keys.secrets
-        return keys.client_secret(told.generation, Role(told.role), told.name), Why.OTHER_KEY if known else Why.OLD_KEY
+        known = intro.generation in keys.secrets
+        return keys.client_secret(intro.generation, Role(intro.role), intro.name), Why.OTHER_KEY if known else Why.OLD_KEY
 
-    def _meet(self, process: bytes, told: _Introduction, endpoint: int, secret: bytes) -> None:
-        is_member = told.role == _MEMBER
-        node = int(told.name) if is_member else _client_address(told.role, told.name, told.instance)
+    def _meet(self, process: bytes, intro: _Introduction, endpoint: int, secret: bytes) -> None:
+        is_member = intro.role == _MEMBER
+        node = int(intro.name) if is_member else _client_address(intro.role, intro.name, intro.instance)
         peer = self._peers.get(process)
         if peer is not None:
             peer.place = endpoint  # it has moved; its numbers go on
@@ -459,8 +461,8 @@ class SecureChannels:
                 self._replace_member(node, process, endpoint)
             else:
                 self._make_room(node)
-                self._clients[node] = _Client(process, secret, told.instance)
-            self._peers[process] = _Peer(node, endpoint, secret, told.instance, told.numbers)
+                self._clients[node] = _Client(process, secret, intro.instance)
+            self._peers[process] = _Peer(node, endpoint, secret, intro.instance, intro.numbers)
         self._owner.place(node, endpoint)
 
     def _replace_member(self, node: Address, process: bytes, endpoint: int) -> None:
@@ -489,7 +491,7 @@ class SecureChannels:
 
     def _refuse(self, endpoint: int, why: Why, process: bytes = bytes(8)) -> None:
         """Log why a node is rejected, and send it a refusal."""
-        if self._may_answer(endpoint):
+        if self._may_reply(endpoint):
             self._owner.warn_of(endpoint, f"is rejected: {why.text}")
             self._owner.send_control(endpoint, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))
 

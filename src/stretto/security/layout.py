@@ -15,7 +15,7 @@ TO_ONE, TO_ALL, BY_STREAM = 0, 1, 2
 WAYS = 3
 """The number of ways, or kinds of channel: datagrams to one node, datagrams to all replicas, streams. Each has its own keys and numbers."""
 
-CHALLENGE, INTRODUCTION, REFUSAL, QUESTION = 3, 4, 5, 6
+CHALLENGE, INTRODUCTION, REFUSAL, ADMIN_REQUEST = 3, 4, 5, 6
 
 
 ALL: Address = -1

@@ -29,10 +29,10 @@ from enum import Enum, IntEnum
 
 from stretto.core.node import Address
 
-_QUESTION_NS = 250_000_000
+_CHECK_INTERVAL_NS = 250_000_000
 """The shortest time between two liveness checks of a member's process, in nanoseconds."""
 
-_QUESTIONS = 3
+_MIN_MISSED_CHECKS = 3
 """The minimum number of consecutive liveness checks that a process leaves unanswered before it counts as exited."""
 
 _SILENCE_NS = 3_000_000_000
@@ -52,7 +52,7 @@ class _Claim(IntEnum):
 class Verdict(Enum):
     """The decision on a process that claims to be a member. The value is the reason for a rejection."""
 
-    HEARD = ""
+    ACCEPTED = ""
     OTHER_CLUSTER = "it has a different cluster ID, as a restored backup does; give that cluster another name and other keys"
     UNKNOWN_CLUSTER = "the configuration lists another address, and no member at a listed address confirms its cluster ID; update the file"
     EARLIER_EPOCH = "it has not followed the last change of members"
@@ -76,7 +76,7 @@ class Holder:
     heard_ns: int
     epoch: int
     unanswered: int = 0
-    asked_ns: int = -_QUESTION_NS
+    asked_ns: int = -_CHECK_INTERVAL_NS
 
 
 @dataclass
@@ -138,13 +138,13 @@ class MemberTable:
             return Verdict.EARLIER_EPOCH
         if claim is _Claim.NO_CLUSTER_ID and self.own_cluster_id and not is_there and self._is_surplus(member, new):
             return Verdict.SURPLUS
-        if holder is not None and not is_there and (holder.unanswered < _QUESTIONS or new.heard_ns - holder.heard_ns < _SILENCE_NS):
+        if holder is not None and not is_there and (holder.unanswered < _MIN_MISSED_CHECKS or new.heard_ns - holder.heard_ns < _SILENCE_NS):
             held = self._claim(member, holder)
             if claim < held or claim == held == _Claim.NO_CLUSTER_ID:
                 return Verdict.TAKEN
         new.asked_ns = new.asked_ns if holder is None else holder.asked_ns
         self.holders[member] = new
-        return Verdict.HEARD
+        return Verdict.ACCEPTED
 
     def _is_surplus(self, member: Address, new: Holder) -> bool:
         """Remember this process as a rival of the member. Returns whether the two have ever run at the same time."""
@@ -182,7 +182,7 @@ class MemberTable:
     def is_to_be_asked(self, member: Address, now_ns: int) -> bool:
         """Whether a liveness check of the holder is due. If so, it counts as unanswered until the holder replies."""
         holder = self.holders[member]
-        if now_ns - holder.asked_ns < _QUESTION_NS:
+        if now_ns - holder.asked_ns < _CHECK_INTERVAL_NS:
             return False
         holder.asked_ns = now_ns
         holder.unanswered += 1

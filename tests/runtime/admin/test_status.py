@@ -22,7 +22,7 @@ HEALTHY = {"status": "normal", "in_service": True, "view": 4, "leader": 1, "comm
 
 
 def members(*changes: dict[str, Any] | None) -> list[dict[str, Any]]:
-    """Three replicas with these differences from healthy ones; None for one that does not answer."""
+    """Three replicas with these differences from healthy ones; None for one that does not reply."""
     return [
         {"index": index, "address": "", "state": "silent", "metrics": None, "problem": f"replica {index} is away"}
         if change is None
@@ -113,7 +113,7 @@ def test_warnings(changes: list[dict[str, Any] | None], expected: list[str]) -> 
 
 
 def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
-    """As after a backup was restored: the members answer questions, and ignore calls."""
+    """As after a backup was restored: the members answer requests, and ignore calls."""
     former = msgspec.structs.replace(CONFIG, epoch=Epoch(2, "11265e76ccc96f79"))
     (warning,) = warnings(former, members({}, {"epoch": 0}, {"epoch": 1}))
     assert "re-created from another file" in warning

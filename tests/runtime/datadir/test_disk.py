@@ -103,7 +103,7 @@ def test_data_stays_usable_when_replicas_get_other_addresses(tmp_path: Path) -> 
 
 
 def test_a_message_leaves_only_after_earlier_records_are_on_disk(play: Play, synced: Synced) -> None:
-    """For each kind of send: an answer in a datagram, over a stream, by multicast or to itself, from a timer, and from a call outside."""
+    """For each kind of send: a reply in a datagram, over a stream, by multicast or to itself, from a timer, and from a call outside."""
     config = local_config(3)
 
     async def scenario(hosting: Hosting) -> None:

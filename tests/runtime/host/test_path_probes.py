@@ -28,7 +28,7 @@ def carried(path: Path, largest: int, rounds: int) -> list[int]:
     for _ in range(rounds):
         for size in path.begin_round():
             if size <= largest:
-                path.on_answer(size)
+                path.on_reply(size)
         known.append(path.largest)
     return known
 
@@ -107,7 +107,7 @@ def test_settings_that_may_differ_do(play: Play) -> None:
 
         def is_answered() -> bool:
             client.port.send(0, Note(1, bytes(1_400)))
-            client.port.send(0, Note(2, bytes(1_400)))  # the answers share a datagram of the replica's size
+            client.port.send(0, Note(2, bytes(1_400)))  # the replies share a datagram of the replica's size
             return client.got != []
 
         await hosting.until(is_answered)

@@ -45,7 +45,7 @@ def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, host
     edited = replace(config, replicas=tuple(Member(host, 7000) for host in hosts))
     names = Names(config, LocalCluster.create(tmp_path, edited).file, 0)
     names.look_up()
-    wait_for(lambda: names.answers, "the file is read")
+    wait_for(lambda: names.completed_lookups, "the file is read")
     assert names.known() == Names(config if refusal else edited).known()
     assert [refusal in text and str(tmp_path) in text for text in names.refusals] == ([True] if refusal else [])
 
@@ -59,7 +59,7 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     peers = Peers(config, 0, Mock())
     peers.place(known)
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
-    transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
+    transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], completed_lookups=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
     network_monitor, former = NetworkMonitor(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)

@@ -367,7 +367,7 @@ def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatc
     statuses, told = ["normal", "storing", "recovering", "lost state"], []
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
     monkeypatch.setattr("stretto.runtime.server.sd_notify.ANSWERS_S", 600)
-    monkeypatch.setattr("stretto.runtime.server.sd_notify.tell_supervisor", lambda: told.append(list(statuses)))
+    monkeypatch.setattr("stretto.runtime.server.sd_notify.notify_ready", lambda: told.append(list(statuses)))
     asyncio.run(notify_once_recovered(statuses.pop, VersionGuard(lambda: False, print)))
     assert told == [[]]
 

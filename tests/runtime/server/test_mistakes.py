@@ -1,4 +1,4 @@
-"""Mistakes that users make, on real processes: none ends in a wrong answer. docs/explanation/reliability.md lists them."""
+"""Mistakes that users make, on real processes: none ends in a wrong reply. docs/explanation/reliability.md lists them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operation that runs out of memory under a limit gets no answer that a restart could contradict."""
+"""An operation that runs out of memory under a limit gets no reply that a restart could contradict."""
 
 import subprocess
 import sys

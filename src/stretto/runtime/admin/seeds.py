@@ -68,7 +68,7 @@ class SeedLookup:
     def __init__(self, url: ClusterUrl, key_file: str, timeout_s: float) -> None:
         self._url = url
         self._key_file = key_file
-        self._questions = admin_frames_of(ANY_CLUSTER, read_keys(Path(key_file)) if key_file else None)
+        self._admin_frames = admin_frames_of(ANY_CLUSTER, read_keys(Path(key_file)) if key_file else None)
         self._grace_s = min(_GRACE_S, timeout_s / 4)
         self._attempts: dict[tuple[str, int], Future[None]] = {}
         self._replies: list[_Reply] = []
@@ -117,7 +117,7 @@ class SeedLookup:
 
     def _ask_address(self, host: str, port: int, address: str) -> None:
         seed = f"{host}:{port}" if host == address else f"{host}:{port} at {address}"
-        request, unseal = self._questions.ask_for_config()
+        request, unseal = self._admin_frames.ask_for_config()
         try:
             reply = msgspec.json.decode(unseal(_exchange((address, port), request)), type=ConfigReply)
             if reply.message_version != VERSION:

@@ -26,9 +26,9 @@ def begin(
 ) -> str:
     """Bootstrap a new cluster, if no replica has state. Returns a description of the backup that it restores; empty for none.
 
-    `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for answers, in seconds. `tell` is called with a line of progress.
+    `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for replies, in seconds. `tell` is called with a line of progress.
 
-    Raises StrettoError with the reason if the bootstrap is refused, and ClusterUnavailable if a replica does not answer.
+    Raises StrettoError with the reason if the bootstrap is refused, and ClusterUnavailable if a replica does not reply.
     """
     require_admin(config, "begin a cluster")
     deadline = monotonic() + listen_s + timeout_s

@@ -65,7 +65,7 @@ class Bursts:
         self._group = peers.others if group is None else [endpoint_to_int((group.group, group.port))]
         # A replica is a member of the group. The network returns its own multicasts to it only if the group has loopback.
         self._is_replica = address < config.n
-        self._hears_itself = group is not None and group.loopback
+        self._has_loopback = group is not None and group.loopback
         self._due: asyncio.Handle | None = None
         self.syncs = False
         """Whether the node waits for its disk."""
@@ -316,6 +316,6 @@ class Bursts:
         if oversize:
             transport.stream(oversize, self._peers.other_replicas if destination is None else [destination])
         if destination is None and self._is_replica:
-            wire.to_self.extend(oversize if self._hears_itself else messages)
+            wire.to_self.extend(oversize if self._has_loopback else messages)
         wire.messages_sent += len(messages)
         return [(endpoint, frame) for endpoint in endpoints for frame in frames]

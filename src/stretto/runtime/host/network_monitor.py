@@ -1,13 +1,13 @@
 """The network monitor, which adapts a running node to these changes.
 
 - A member's name gets another address. It is looked up from time to time, and soon if another endpoint uses the member's address, or if no
-  member answers.
+  member replies.
 - A socket cannot be read any more. The node gets new ones.
 - The machine gets another address, or its interface is made again. The node gets new sockets, or joins its group again. A client's address
   stays its name, and the members learn its new endpoint.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
-- The members have changed, so the former ones no longer answer; or a new cluster was bootstrapped at their addresses.
+- The members have changed, so the former ones no longer reply; or a new cluster was bootstrapped at their addresses.
 
 The monitor has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an
 idle client does nothing. A member's monitor runs at least once a second, since its node may have no timers. It waits for nothing but one
@@ -37,8 +37,8 @@ from stretto.runtime.net.sockets import exposures, open_again, reopen_sockets
 _MS = 1_000_000
 _INTERVAL_NS = 100 * _MS
 """The time between two checks of the network, in nanoseconds."""
-_ANSWERS_NS = 25 * _MS
-"""The time for the answers to a round of probes, in nanoseconds. If a path is in doubt then, the next round follows at once."""
+_ROUND_TIMEOUT_NS = 25 * _MS
+"""The time for the replies to a round of probes, in nanoseconds. If a path is in doubt then, the next round follows at once."""
 _PROBES_NS = 200 * _MS
 """The time between two rounds of probes by a member, or by a client that is retransmitting, in nanoseconds."""
 _SILENCE_NS = 500 * _MS
@@ -73,10 +73,10 @@ class NetworkMonitor:
         self._failures = transport.failures
         self._log = logger_of(self._member)
         self._is_quiescent = False
-        self._answers = -1  # the number of lookups handled so far
+        self._lookups = -1  # the number of lookups handled so far
         self._named = transport.sockets.names.known()  # the endpoints that those lookups gave
         self._moves: dict[Address, int] = {}  # those of them that are new, and not in use yet
-        self._heard = self._heard_ns = self._refused = self._probed_ns = self._address_checked_ns = 0
+        self._received = self._received_ns = self._refused = self._probed_ns = self._address_checked_ns = 0
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         self.inquiry = inquiry
@@ -130,19 +130,19 @@ class NetworkMonitor:
     def run(self) -> None:
         """Detect problems, and run the lookups and probes that are due."""
         transport, wire, now_ns = self._transport, self._bursts.wire, monotonic_ns()
-        if wire.messages_received != self._heard:
-            self._heard, self._heard_ns = wire.messages_received, now_ns
+        if wire.messages_received != self._received:
+            self._received, self._received_ns = wire.messages_received, now_ns
         elif (idle_ns := now_ns - self._due_ns) > _SILENCE_NS:  # a client adds its silences up: each of its calls may end sooner
-            self._heard_ns = self._heard_ns + idle_ns if self._member is None else now_ns
+            self._received_ns = self._received_ns + idle_ns if self._member is None else now_ns
         self._due_ns = now_ns + _INTERVAL_NS
         self._bursts.serve()
         if self._bursts.is_deaf:
             self._bursts.move(reopen_sockets(self._config, transport.sockets))
-        is_wrong = bool(self._peers.unknown_senders) or wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
+        is_wrong = bool(self._peers.unknown_senders) or wire.datagrams_dropped != self._refused or now_ns - self._received_ns > _SILENCE_NS
         self._refused = wire.datagrams_dropped
         names = transport.sockets.names
-        if names.answers != self._answers:
-            self._answers = names.answers
+        if names.completed_lookups != self._lookups:
+            self._lookups = names.completed_lookups
             self._note_moves()
         self._adopt_endpoints()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
@@ -151,7 +151,7 @@ class NetworkMonitor:
             names.look_up()
             if transport.encryption is not None:
                 transport.encryption.read_again()
-        if now_ns - self._heard_ns > _SILENCE_NS:
+        if now_ns - self._received_ns > _SILENCE_NS:
             self.discover_members(self._peers.others)
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
         if is_wrong or (self._member is not None and now_ns - self._address_checked_ns >= _AGAIN_NS):
@@ -160,7 +160,7 @@ class NetworkMonitor:
         if is_round_due:
             self._probed_ns = now_ns
             self._probe()
-            self._due_ns = now_ns + _ANSWERS_NS
+            self._due_ns = now_ns + _ROUND_TIMEOUT_NS
 
     def discover_members(self, endpoints: Sequence[int]) -> None:
         """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
@@ -191,10 +191,10 @@ class NetworkMonitor:
 
     def _has_stayed(self, member: Address, new: int) -> bool:
         """Whether a peer still answers at its former endpoint and does not send from the `new` one, as after an edit that it refused."""
-        answered_ns = self.probing.answered_ns.get(member)
-        if self._member is None or answered_ns is None or self._peers.unknown_senders.get(member) == new:
+        replied_ns = self.probing.replied_ns.get(member)
+        if self._member is None or replied_ns is None or self._peers.unknown_senders.get(member) == new:
             return False
-        return monotonic_ns() - answered_ns < _FORMER_NS
+        return monotonic_ns() - replied_ns < _FORMER_NS
 
     def _unknown_members(self) -> list[str]:
         names = self._transport.sockets.names
@@ -269,7 +269,7 @@ class NetworkMonitor:
         """The members that have replied to a probe lately, and are not known to have exited since."""
         exited = getattr(getattr(self._bursts.node, "group", None), "ended", ())
         since_ns = monotonic_ns() - _PROBE_REPLY_NS
-        return sorted(peer for peer, replied_ns in self.probing.answered_ns.items() if replied_ns >= since_ns and peer not in exited)
+        return sorted(peer for peer, replied_ns in self.probing.replied_ns.items() if replied_ns >= since_ns and peer not in exited)
 
     def exposures(self) -> list[str]:
         """Warnings that other machines can reach this node without keys."""

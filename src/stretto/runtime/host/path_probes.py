@@ -45,7 +45,7 @@ _SHOWN_CHARACTERS = 80
 class Probe(msgspec.Struct, frozen=True, array_like=True):
     """The sender: its address, and its settings (`ClusterConfig.common`). It takes datagrams of up to `largest` bytes.
 
-    `asks`: whether the receiver should answer, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
+    `asks`: whether the receiver should reply, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
     and whether this is one of them; `wants_stream`: whether the sender has frames for the receiver, a client, which should connect.
 
     A later release may add fields at the end, and settings. Unknown ones are ignored.
@@ -96,7 +96,7 @@ class GroupProbing:
         config = transport.peers.config
         group = config.multicast
         self._group = None if group is None or config.n == 1 else endpoint_to_int((group.group, group.port))
-        self._sent_s = self._heard_s = self._others_s = 0.0
+        self._sent_s = self._received_s = self._others_s = 0.0
         self.echoes = 0
 
     @property
@@ -116,14 +116,14 @@ class GroupProbing:
         """Note a probe from another member. If none has arrived lately, the silence is counted from now."""
         now_s = monotonic()
         if probe.group == _SENT_THERE or now_s - self._others_s > 2 * _GROUP_SECONDS:
-            self._heard_s = now_s
+            self._received_s = now_s
         self._others_s = now_s
 
     @property
     def silence_s(self) -> float | None:
         """The time since the last multicast probe from another member, in seconds; see the class."""
         now_s = monotonic()
-        return now_s - self._heard_s if self.is_used and now_s - self._others_s <= 2 * _GROUP_SECONDS else None
+        return now_s - self._received_s if self.is_used and now_s - self._others_s <= 2 * _GROUP_SECONDS else None
 
 
 class Path:
@@ -132,37 +132,37 @@ class Path:
     `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: that of encryption.
     """
 
-    __slots__ = ("_answered", "_fewer", "_most", "_sizes", "largest")
+    __slots__ = ("_fewer", "_largest_reply", "_most", "_sizes", "largest")
 
     def __init__(self, largest: int, overhead: int = 0) -> None:
         self.largest = largest
         self._sizes = (largest, *(size - overhead for size in _USUAL_SIZES if size - overhead < largest))
-        self._answered = 0  # the largest answer of this round
+        self._largest_reply = 0  # the largest reply of this round
         self._fewer = 0  # consecutive rounds in which only probes smaller than `largest` came back
-        self._most = 0  # the largest answer in those rounds
+        self._most = 0  # the largest reply in those rounds
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether only smaller probes than `largest` have come back lately, so that the next round should follow soon."""
-        return self._fewer > 0 or 0 < self._answered < self.largest
+        return self._fewer > 0 or 0 < self._largest_reply < self.largest
 
     def begin_round(self) -> tuple[int, ...]:
         """End a round of probes. Returns the sizes to try in the next one."""
-        if self._answered >= self.largest:
+        if self._largest_reply >= self.largest:
             self._fewer = self._most = 0
-        elif self._answered:
+        elif self._largest_reply:
             self._fewer += 1
-            self._most = max(self._most, self._answered)
+            self._most = max(self._most, self._largest_reply)
             if self._fewer == _ROUNDS:
                 self.largest = self._most
                 self._fewer = self._most = 0
-        self._answered = 0
+        self._largest_reply = 0
         as_expected = self.largest == self._sizes[0] and not self._fewer
         return (self._sizes[0], self._sizes[-1]) if as_expected else self._sizes
 
-    def on_answer(self, size: int) -> None:
+    def on_reply(self, size: int) -> None:
         """Record a reply of this size."""
-        self._answered = max(self._answered, size)
+        self._largest_reply = max(self._largest_reply, size)
         self.largest = max(self.largest, min(size, self._sizes[0]))
 
 
@@ -188,12 +188,12 @@ class Probing:
         self._warn = transport.failures.warn
         others = (address for address in range(len(config.members)) if address != transport.address)
         self.paths = {address: Path(transport.largest_datagram, transport.overhead_bytes) for address in others}
-        self.answered_ns: dict[Address, int] = {}
+        self.replied_ns: dict[Address, int] = {}
         """When each member last answered a probe, by the monotonic clock."""
         self.group = GroupProbing(transport)
 
     def begin_round(self) -> None:
-        """Take note of the answers to the last probes, and send the next ones."""
+        """Take note of the replies to the last probes, and send the next ones."""
         transport = self._transport
         rounds = {address: path.begin_round() for address, path in self.paths.items()}
         transport.largest_datagram = min((path.largest for path in self.paths.values()), default=transport.largest_datagram)
@@ -227,7 +227,7 @@ class Probing:
         if probe.group != _UNUSED:
             self.group.on_probe(probe)
         if any(probe.settings.get(key) != self._settings.get(key) for key in (*self._settings, "epoch")):
-            self._tell_of_settings(source, probe.settings)
+            self._on_other_settings(source, probe.settings)
         elif probe.address >= FIRST_CLIENT:
             if self._peers.endpoints.get(probe.address) == source or self._peers.learn_client(probe.address, source):
                 self._transport.limit_datagrams(probe.address, probe.largest)
@@ -236,8 +236,8 @@ class Probing:
         elif probe.wants_stream:  # a caller's thread may be reading the socket, and streams belong to the loop's
             self._transport.loop.call_soon(self._transport.open_stream, probe.address)
         elif probe.address in self.paths and not probe.asks:
-            self.paths[probe.address].on_answer(len(frame))
-            self.answered_ns[probe.address] = monotonic_ns()
+            self.paths[probe.address].on_reply(len(frame))
+            self.replied_ns[probe.address] = monotonic_ns()
             if self._transport.encryption is not None:
                 self._transport.encryption.channels.places.hear(probe.address, monotonic_ns())
         return True
@@ -246,7 +246,7 @@ class Probing:
         group = group or (_USED if self.group.is_used else _UNUSED)
         return Probe(asks, self._transport.address, self._transport.largest_datagram, self._settings, group, VERSION)
 
-    def _tell_of_settings(self, source: int, settings: dict[str, str | int]) -> None:
+    def _on_other_settings(self, source: int, settings: dict[str, str | int]) -> None:
         epochs = settings.get("epoch", 0), self._settings.get("epoch", 0)
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):

@@ -74,7 +74,7 @@ class Transport:
         self._send = send
         self._reply = reply
         self._limits: dict[int, tuple[Address, int]] = {}  # by endpoint: the client and its largest datagram, in bytes after encryption
-        self._questions = AdminFrames(peers.config.cluster_digest())
+        self._admin_frames = AdminFrames(peers.config.cluster_digest())
         self.encryption: Encryption | None = None
         if keys is not None:
             self.encryption = Encryption(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
@@ -277,18 +277,18 @@ class Transport:
             connection.close()
 
     @property
-    def questions(self) -> AdminFrames:
-        return self._questions if self.encryption is None else self.encryption.questions
+    def admin_frames(self) -> AdminFrames:
+        return self._admin_frames if self.encryption is None else self.encryption.admin_frames
 
     def admin_request_in(self, asked: bytes) -> AdminRequest | None:
-        """The question in a frame that begins like one; None if it is refused."""
+        """The request in a frame that begins like one; None if it is refused."""
         try:
-            return self.questions.read(asked)
+            return self.admin_frames.read(asked)
         except Refused as refused:
             self.refuse(refused.reason)
             return None
 
-    def answer(self, asked: bytes) -> bytes:
+    def reply_to(self, asked: bytes) -> bytes:
         """The reply to an admin request; empty if the request is refused."""
-        question = self.admin_request_in(asked)
-        return b"" if question is None else self._reply(question)
+        request = self.admin_request_in(asked)
+        return b"" if request is None else self._reply(request)

@@ -103,7 +103,7 @@ def loopback_config(
 
 
 def in_service(metrics: dict[str, Any] | None) -> bool:
-    """Whether a replica or sequencer with these metrics takes part in the protocol. None means that it did not answer."""
+    """Whether a replica or sequencer with these metrics takes part in the protocol. None means that it did not reply."""
     return decode_status(metrics).is_up
 
 
@@ -350,7 +350,7 @@ class LocalCluster:
         return "died" if pid_file.is_written else "stopped"
 
     def status(self) -> list[dict[str, Any]]:
-        """The state of each replica, with its metrics if it answers. A replica that runs and does not answer is `silent`."""
+        """The state of each replica, with its metrics if it answers. A replica that runs and does not reply is `silent`."""
         return [self._status(index) for index in range(self.config.n)]
 
     def sequencer_status(self) -> list[dict[str, Any]]:

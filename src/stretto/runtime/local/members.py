@@ -37,10 +37,10 @@ def is_of_removed_member(data: Path) -> bool:
     return epoch is not None and epoch.place is not None and epoch.place not in epoch.membership.replicas
 
 
-def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[MemberStatus] = ()) -> ClusterConfig:
+def with_latest_members(config: ClusterConfig, data: Iterable[Path], statuses: Iterable[MemberStatus] = ()) -> ClusterConfig:
     """The configuration with the latest members that these directories or statuses name. Raises ConfigurationError for damage."""
     recorded = (epoch.membership for epoch in map(read_epoch, data) if epoch is not None)
-    later = later_members(config, [*(status.membership for status in answers), *recorded])
+    later = later_members(config, [*(status.membership for status in statuses), *recorded])
     return config if later is None else config.with_members(later)
 
 

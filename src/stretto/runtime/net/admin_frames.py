@@ -3,13 +3,13 @@
     offset  bytes  field                            an encrypted request
     0       2      magic, "Sm"                      magic, "Ss"
     2       1      version of this layout           version of the encryption
-    3       1      0                                QUESTION
+    3       1      0                                ADMIN_REQUEST
     4       8      the cluster                      4: the cluster of the key, 8: random
     12/16   -      the body                         2: length of what follows, 4: the sender; then the body, encrypted
 
 The body is empty for the metrics, "config" for the configuration, or has the session and number of a request that an operator skips.
-A request for the configuration names `ANY_CLUSTER`, since its sender knows no digest yet. The answer is JSON, encrypted for the sender if
-the question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
+A request for the configuration names `ANY_CLUSTER`, since its sender knows no digest yet. The reply is JSON, encrypted for the sender if
+the request was. Replaying a request does no harm: an eavesdropper cannot read the reply, and a request is skipped once.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import msgspec
 from stretto.core.framing import CLUSTER_BYTES, Refused
 from stretto.core.roles import Role
 from stretto.security.keys import Keys, derive
-from stretto.security.layout import QUESTION, START_BYTES, start_of
+from stretto.security.layout import ADMIN_REQUEST, START_BYTES, start_of
 from stretto.security.once import open_once, seal_once
 
 ANY_CLUSTER = b"*" * CLUSTER_BYTES
@@ -59,7 +59,7 @@ class AdminFrames:
         self.max_bytes = len(self._header) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
-        """Return a question, and the function that opens its answer."""
+        """Return a request, and the function that opens its reply."""
         return self._frame(b"" if skipped is None else _REQUEST.pack(*skipped))
 
     def ask_for_config(self) -> tuple[bytes, Callable[[bytes], bytes]]:
@@ -70,7 +70,7 @@ class AdminFrames:
         return self._header + body, bytes
 
     def read(self, frame: bytes) -> AdminRequest:
-        """The question in a frame that begins with `prefix`. Raises Refused if it is none."""
+        """The request in a frame that begins with `prefix`. Raises Refused if it is none."""
         body = frame[len(self._header) :]
         if body != _CONFIG and not frame.startswith(self._header):
             raise Refused("question for another cluster")
@@ -93,7 +93,7 @@ class EncryptedAdminFrames(AdminFrames):
     """Encodes and decodes the admin requests of a cluster with keys."""
 
     def __init__(self, keys: Keys) -> None:
-        self._header = start_of(QUESTION, keys.cluster, b"")
+        self._header = start_of(ADMIN_REQUEST, keys.cluster, b"")
         self.prefix = (self._header,)
         self.max_bytes = START_BYTES + _LENGTH.size + _MAX_ASKER_BYTES + _REQUEST.size + 16
         self._keys = keys
@@ -106,7 +106,7 @@ class EncryptedAdminFrames(AdminFrames):
         who = msgspec.msgpack.encode(asker)
         start = self._header + os.urandom(START_BYTES - len(self._header)) + _LENGTH.pack(len(who)) + who
         sealed = seal_once(derive(secret, "question", asker.nonce), body, start)
-        return start + sealed, partial(_open_answer, derive(secret, "answer", asker.nonce))
+        return start + sealed, partial(_open_reply, derive(secret, "answer", asker.nonce))
 
     def read(self, frame: bytes) -> AdminRequest:
         try:
@@ -123,16 +123,16 @@ class EncryptedAdminFrames(AdminFrames):
         skipped = _skipped_in(body)
         if skipped is not None and asker.role is not Role.ADMIN:
             raise Refused("wish of a client that is no admin")
-        return AdminRequest(skipped, partial(_seal_answer, derive(secret, "answer", asker.nonce)), body == _CONFIG)
+        return AdminRequest(skipped, partial(_seal_reply, derive(secret, "answer", asker.nonce)), body == _CONFIG)
 
 
-def _seal_answer(secret: bytes, answer: bytes) -> bytes:
-    """Seal an answer with a fresh key, because a replayed question gets a different answer."""
+def _seal_reply(secret: bytes, reply: bytes) -> bytes:
+    """Seal a reply with a fresh key, because a replayed request gets a different reply."""
     salt = os.urandom(_NONCE_BYTES)
-    return salt + seal_once(derive(secret, salt), answer)
+    return salt + seal_once(derive(secret, salt), reply)
 
 
-def _open_answer(secret: bytes, sealed: bytes) -> bytes:
+def _open_reply(secret: bytes, sealed: bytes) -> bytes:
     return open_once(derive(secret, sealed[:_NONCE_BYTES]), sealed[_NONCE_BYTES:])
 
 

@@ -45,8 +45,8 @@ NOT_FOUND = Response(b"not found\n", status=HTTPStatus.NOT_FOUND)
 class WebServer:
     """Serves GET at (host, port) while it is used as a context manager; `port` is the bound port. `key`: the setting named in errors.
 
-    `answer(path)` returns the response for a path, with its query; threads call it. With `token`, only requests that carry it are answered,
-    except that the paths in `probes` give their status, and no content, without one. With `tls`, connections are encrypted.
+    `respond(path)` returns the response for a path, with its query; threads call it. With `token`, only requests that carry it are
+    answered, except that the paths in `probes` give their status, and no content, without one. With `tls`, connections are encrypted.
 
     Raises ConfigurationError if nothing can listen there.
     """
@@ -54,7 +54,7 @@ class WebServer:
     def __init__(
         self,
         address: tuple[str, int],
-        answer: Callable[[str], Response],
+        respond: Callable[[str], Response],
         log: logging.Logger,
         *,
         key: str,
@@ -62,7 +62,7 @@ class WebServer:
         probes: Collection[str] = (),
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        handler = type("Handler", (_Handler,), {"answer": staticmethod(answer), "token": token, "probes": probes, "log": log})
+        handler = type("Handler", (_Handler,), {"respond": staticmethod(respond), "token": token, "probes": probes, "log": log})
         try:
             self._server = _Server(address, handler, tls, log)
         except OSError as error:
@@ -135,7 +135,7 @@ class _Server(ThreadingTCPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    answer: Callable[[str], Response]
+    respond: Callable[[str], Response]
     token: str
     probes: Collection[str]
     log: logging.Logger
@@ -166,7 +166,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _page(self) -> Response:
         try:
-            return self.answer(self.path)
+            return self.respond(self.path)
         except Exception:
             self.log.exception("HTTP handler failed", extra={"details": {"path": self.path}})
             return Response(b"internal error; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)

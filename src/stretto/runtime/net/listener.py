@@ -23,7 +23,7 @@ _AGAIN_S = 0.01
 """The delay before accepting again after a failure, in seconds. While the system lacks resources, an immediate retry would fail too."""
 _SILENT_S = 30
 """The idle time of a connection before the kernel sends TCP keepalive probes, in seconds."""
-_QUESTIONS = 3
+_KEEPALIVE_PROBES = 3
 """The number of unanswered keepalive probes, spread over another `_SILENT_S`, after which the kernel closes the connection."""
 
 
@@ -48,8 +48,8 @@ def keep_alive(sock: socket.socket) -> None:
     with suppress(OSError):  # the connection has ended already, or is not TCP
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _SILENT_S // _QUESTIONS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _QUESTIONS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _SILENT_S // _KEEPALIVE_PROBES)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
 
 
 class Accepting:

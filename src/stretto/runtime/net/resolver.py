@@ -29,7 +29,7 @@ class Names:
     """
 
     def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0, former: Names | None = None) -> None:
-        self.answers = 0
+        self.completed_lookups = 0
         """How many lookups have ended."""
         self.refusals: list[str] = []
         """The reasons why the file's edited addresses are not adopted."""
@@ -94,7 +94,7 @@ class Names:
                 if self._addresses.get(name) not in found:  # of several addresses, keep the one that is in use
                     self._addresses[name] = found[0]
             self._running.remove(name)
-            self.answers += 1
+            self.completed_lookups += 1
             self._ended.notify_all()
 
     def _read(self, file: Path) -> None:
@@ -111,7 +111,7 @@ class Names:
             elif refusals == self.refusals:
                 return
             self.refusals = refusals
-            self.answers += 1
+            self.completed_lookups += 1
 
     def _objection(self, config: ClusterConfig) -> str:
         """Why these addresses look like a mistake; empty if they do not.

@@ -28,16 +28,16 @@ class NetworkMissing(ConfigurationError):
     """An address, a name or a route is unavailable, as it may be for a while after boot."""
 
 
-def await_network(attempt: Callable[[], object], tell: Callable[[str], object]) -> None:
-    """Repeat `attempt` until it no longer raises NetworkMissing. `tell` gets each new reason to wait."""
-    told = ""
+def await_network(attempt: Callable[[], object], report: Callable[[str], object]) -> None:
+    """Repeat `attempt` until it no longer raises NetworkMissing. `report` gets each new reason to wait."""
+    reported = ""
     while True:
         try:
             attempt()
         except NetworkMissing as error:
-            if str(error) != told:
-                told = str(error)
-                tell(told)
+            if str(error) != reported:
+                reported = str(error)
+                report(reported)
             sleep(_AGAIN_S)
         else:
             return

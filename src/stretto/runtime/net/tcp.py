@@ -85,7 +85,7 @@ class StreamOwner(Protocol):
         """Whether a frame with this header claims to come from a member. That only decides how soon it is read."""
 
     @property
-    def questions(self) -> AdminFrames:
+    def admin_frames(self) -> AdminFrames:
         """The codec of admin requests."""
 
     @property
@@ -95,7 +95,7 @@ class StreamOwner(Protocol):
     def refuse(self, reason: str) -> None:
         """Count refused input."""
 
-    def answer(self, asked: bytes) -> bytes:
+    def reply_to(self, asked: bytes) -> bytes:
         """The reply to an admin request."""
 
 
@@ -362,10 +362,10 @@ class Connection(asyncio.Protocol):
         if len(buffer) < min(end, LENGTH_BYTES + HEADER_BYTES):
             return False
         prefix = bytes(buffer[LENGTH_BYTES : LENGTH_BYTES + min(length, _PREFIX_BYTES)])
-        if self.peer is None and prefix.startswith(streams.owner.questions.prefix) and length <= streams.owner.questions.max_bytes:
+        if self.peer is None and prefix.startswith(streams.owner.admin_frames.prefix) and length <= streams.owner.admin_frames.max_bytes:
             if len(buffer) < end:
                 return False
-            self.transport.write(with_length(streams.owner.answer(bytes(buffer[LENGTH_BYTES:end]))))
+            self.transport.write(with_length(streams.owner.reply_to(bytes(buffer[LENGTH_BYTES:end]))))
             self.transport.close()
             return False
         elif not prefix.startswith(streams.prefixes):

@@ -94,8 +94,8 @@ async def confirmed(config: ClusterConfig, host_port: HostPort, endpoint: str) -
     index = str(config.places.index(host_port))
     while True:
         with suppress(RuntimeError, OSError):  # there is no thread or file now
-            answers = statuses_of(await asyncio.to_thread(ask_members, config))
-            known = [status.membership for status in answers if status.listed_endpoints.get(index) == endpoint]
+            statuses = statuses_of(await asyncio.to_thread(ask_members, config))
+            known = [status.membership for status in statuses if status.listed_endpoints.get(index) == endpoint]
             moved = [each for each in known if each is not None and host_port not in each.replicas and config.with_members(each) == config]
             if len(moved) > config.n // 2:
                 return moved[0]

@@ -55,7 +55,7 @@ class ExitWatch:
                 if self._was_open:
                     self._was_open, self.has_ended = False, True
                     self._trip()
-            except OSError:  # no answer, no route, or no resources for a socket here
+            except OSError:  # no reply, no route, or no resources for a socket here
                 pass
             else:
                 ends_at_once = ends_at_once + 1 if loop.time() - began_s < _PAUSE_S else 0
@@ -99,16 +99,16 @@ class ExitDetector:
             self._held.pop(host_port)[1].cancel()
         for host_port in self._addresses:
             if host_port not in self._held:
-                tripwire = ExitWatch(partial(self._endpoint, host_port), partial(self._tell, host_port))
+                tripwire = ExitWatch(partial(self._endpoint, host_port), partial(self._notify, host_port))
                 self._held[host_port] = tripwire, host.loop.create_task(tripwire.hold())
             elif self._held[host_port][0].has_ended:
-                self._tell(host_port)
+                self._notify(host_port)
 
     def _endpoint(self, host_port: HostPort) -> int | None:
         assert self._host is not None
         return self._host.peers.endpoints.get(self._addresses[host_port])
 
-    def _tell(self, host_port: HostPort) -> None:
+    def _notify(self, host_port: HostPort) -> None:
         assert self._host is not None
         self._host.tell(self._addresses[host_port], Ended())
 

@@ -1,7 +1,7 @@
 """A member's HTTP endpoints: `/metrics`, `/livez`, `/readyz` and `/status`.
 
-A thread of its own serves these endpoints. It asks the node as `stretto status` does, over the member's own port. So it gets an answer also
-while the node is busy, and never reads what the node is changing. Under any load, the node gets at most four questions a second.
+A thread of its own serves these endpoints. It asks the node as `stretto status` does, over the member's own port. So it gets a reply also
+while the node is busy, and never reads what the node is changing. Under any load, the node gets at most four requests a second.
 
 No member knows the health of the whole cluster. So while these endpoints are being read, another thread polls all members each second.
 """
@@ -39,13 +39,13 @@ _PROBES = ("/livez", "/readyz")
 """These give their status without the token: a Kubernetes probe cannot take a header from a Secret."""
 
 _FRESH_SECONDS = 0.25
-"""The longest time, in seconds, for which an answer of the node is used again."""
+"""The longest time, in seconds, for which a reply of the node is used again."""
 
-_ANSWER_SECONDS = 2.0
-"""The longest wait for an answer of the node, in seconds."""
+_REPLY_TIMEOUT_S = 2.0
+"""The longest wait for a reply of the node, in seconds."""
 
 _LOOK_SECONDS = 1.0
-"""The pause between two polls of all members, in seconds, and the longest wait for each answer."""
+"""The pause between two polls of all members, in seconds, and the longest wait for each reply."""
 
 _READ_SECONDS = 60.0
 """The time after the last HTTP request at which polling stops, in seconds."""
@@ -98,15 +98,15 @@ class HttpEndpoints:
         except ConfigurationError as error:
             raise ConfigurationError(error.reason, key="http", file=error.file) from None
         log = logging.getLogger("stretto.replica.http")
-        self._opened.enter_context(WebServer(address, self._answer, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
+        self._opened.enter_context(WebServer(address, self._respond, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
         self._is_listening = True
 
-    def _answer(self, path: str) -> Response:
+    def _respond(self, path: str) -> Response:
         page, shown = path.partition("?")[0], self._shown
         if page == "/livez":
             return Response(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
         if shown is not None and shown.has_node:
-            return shown.answer(page)
+            return shown.respond(page)
         text = f"not ready: the process is starting and loading its data\n{self._last.line}"
         return Response(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
 
@@ -151,7 +151,7 @@ class _Lookout:
                 self._thread.start()
             except RuntimeError:  # the system gives no thread; an error would take a working member out of its load balancer
                 self._look()
-        self._has_looked.wait(_ANSWER_SECONDS)
+        self._has_looked.wait(_REPLY_TIMEOUT_S)
         return warned(*self._seen)
 
     def _run(self) -> None:
@@ -195,7 +195,7 @@ class _NodeEndpoints:
         """Whether the node has loaded its state."""
         return self._host.node is not None
 
-    def answer(self, page: str) -> Response:
+    def respond(self, page: str) -> Response:
         """The response for this path."""
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
@@ -203,7 +203,7 @@ class _NodeEndpoints:
         with self._asking:
             try:
                 if monotonic() - self._asked >= _FRESH_SECONDS:
-                    self._metrics = ask(self._config, self._name, endpoint_of(self._host.sockets.endpoint), _ANSWER_SECONDS)
+                    self._metrics = ask(self._config, self._name, endpoint_of(self._host.sockets.endpoint), _REPLY_TIMEOUT_S)
                     self._asked = monotonic()
             except ClusterUnavailable as error:
                 return Response(f"{error}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)

@@ -25,7 +25,7 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import text_of
 from stretto.runtime.net.sockets import await_network, open_client_sockets, open_member_sockets
 from stretto.runtime.server.address_edits import confirmed
-from stretto.runtime.server.busy_responder import answering_on_a_full_disk
+from stretto.runtime.server.busy_responder import responding_on_a_full_disk
 from stretto.runtime.server.exit_detector import ExitDetector
 from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, log_waiting, report, resolve, stop
 from stretto.runtime.server.sd_notify import notify_once_recovered
@@ -98,7 +98,7 @@ class Observer:
             opened.callback(loop.create_task(_announce_to_empty_members(host, self.place)).cancel)
             opened.enter_context(self.show(answering, answering.config))
             if disk is not None:
-                opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
+                opened.enter_context(responding_on_a_full_disk(answering, disk.ballast))
             opened.enter_context(collected_between_iterations(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
             opened.callback(loop.create_task(notify_once_recovered(status, host.version_guard)).cancel)
@@ -114,7 +114,7 @@ class Observer:
     def _start_nodes(
         self, config: ClusterConfig, disk: Disk | None, name: int | None, ended: asyncio.Future[_Joined], opened: ExitStack
     ) -> tuple[ObservingNode, NodeHost, NodeHost]:
-        """Start the node that follows the members, its client, and the node that answers.
+        """Start the node that follows the members, its client, and the node that replies.
 
         Returns the first node, its host, and the host of the last.
         """

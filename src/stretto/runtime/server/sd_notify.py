@@ -30,10 +30,10 @@ async def notify_once_recovered(status: Callable[[], str | None], guard: Version
     deadline = monotonic() + ANSWERS_S
     while (now := status()) in _RECOVERING or (now in _WAITING_FOR_PEERS and (monotonic() < deadline or guard.problem)):
         await asyncio.sleep(_PAUSE_S)
-    tell_supervisor()
+    notify_ready()
 
 
-def tell_supervisor() -> None:
+def notify_ready() -> None:
     """Notify systemd that the process is ready, if its unit has `Type=notify`."""
     _notify(b"READY=1")
 

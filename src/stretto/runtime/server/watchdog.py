@@ -2,7 +2,7 @@
 
 A node is called from one thread. During a long operation or a wait for its disk it sends nothing, which looks like a crash to the other
 members. So the watchdog checks regularly whether the node is still in the same burst. If so, it notifies the other members that the process
-is alive, and for how long the node has been busy. It answers questions for metrics, which then say what the node is busy with. After a
+is alive, and for how long the node has been busy. It answers requests for metrics, which then say what the node is busy with. After a
 second it logs that too, so an endless operation can be identified.
 
 If an operator wants an operation interrupted (`stretto log skip`), the thread sets an alarm: a signal, which Python handles in the main
@@ -27,7 +27,7 @@ from stretto.core.node import Busy, SkippingReplica
 from stretto.runtime.host.node_host import NodeHost, Report
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.server.activity import occupation
-from stretto.runtime.server.busy_responder import Reception
+from stretto.runtime.server.busy_responder import BusyResponder
 
 LONG_SECONDS = 1.0
 """The time after which the log says what the node is busy with, in seconds. Each further report comes after ten times as long."""
@@ -59,7 +59,7 @@ class Watchdog:
         if config.n == 1:
             self._interval_s = max(self._interval_s, _ALONE_SECONDS)
         self._framing = Framing(config.digest(), host.address, (Busy,), config.limits.max_datagram_bytes)
-        self._reception = Reception(host)
+        self._responder = BusyResponder(host)
         self._skipped: tuple[int, int] | None = None  # while the node is busy: the request that an operator gives up
         self._is_long = False  # whether a query should end, since it has kept the node busy too long
         self._seen: int | None = None  # the node's progress at the last check
@@ -106,10 +106,10 @@ class Watchdog:
                 self._is_busy = False
                 self._host.failures.bear("a look of the watchdog", error)
             while not self._awake.is_set() and self._host.bursts.progress() is None:
-                self._reception.end()
+                self._responder.end()
                 _set_alarm(0)
                 self._awake.wait(_RESTING_SECONDS)
-        self._reception.end()
+        self._responder.end()
 
     def _look(self) -> None:
         """Check whether the node is still in the same burst as at the last check, and if so, send heartbeats for it."""
@@ -118,16 +118,16 @@ class Watchdog:
         now, mark = monotonic(), self._host.bursts.progress()
         if mark is None or mark != self._seen:
             self._seen, self._since, self._next_report_s, self._skipped, self._is_long = mark, now, LONG_SECONDS, None, False
-            self._reception.end()
+            self._responder.end()
         self._is_busy = mark is not None and now - self._since >= self._interval_s
         if self._is_busy:
-            self._speak(round((now - self._since) * 1_000))
+            self._send_heartbeats(round((now - self._since) * 1_000))
             busy = {"for_s": round(now - self._since, 3), **occupation(self._host)}
             if now - self._since >= self._next_report_s:
                 self._is_long = self._next_report_s == LONG_SECONDS
                 self._next_report_s *= 10
                 self._report("busy for long", busy)
-            self._skipped = self._reception.serve(busy, self._interval_s) or self._skipped
+            self._skipped = self._responder.serve(busy, self._interval_s) or self._skipped
 
     def _on_alarm(self, number: int, frame: FrameType | None) -> None:
         """This runs in the main thread: interrupt the operation or query there, or let the watchdog's thread run, which was late.
@@ -170,7 +170,7 @@ class Watchdog:
         self._is_long = self._is_long and node.interrupt_query(frame)
         return self._is_long
 
-    def _speak(self, for_ms: int) -> None:
+    def _send_heartbeats(self, for_ms: int) -> None:
         host = self._host
         frames, _ = self._framing.pack([Busy(for_ms)])
         for replica in host.peers.other_replicas:

@@ -1,7 +1,7 @@
 """Keeps the child of a fork away from its parent's connections.
 
 A child may run its parent's event loop without meaning to: `asyncio.run` does so on the way out. A node there would take its parent's
-answers, and send other calls under its parent's sessions and numbers.
+replies, and send other calls under its parent's sessions and numbers.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A replica has many long-lived objects: its state and its undo data. By default, Python scans all of them now and then, which stops
 everything for 20 ms per 100,000 objects. Here, each object is scanned once, between two turns of the node. At that point no operation is
-running, so all cycles that operations have made are found, and the answers have been sent.
+running, so all cycles that operations have made are found, and the replies have been sent.
 
 Older objects are not scanned again. Values of a state do not change, so they cannot form cycles (`stretto.services.values`).
 """

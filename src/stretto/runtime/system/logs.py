@@ -45,7 +45,7 @@ class LogThread(logging.Handler):
         self._file = None if file is None else Path(file)
         self._failures = failures
         self._lines: SimpleQueue[str | None] = SimpleQueue()  # a signal handler may log while the thread that it interrupts does
-        self._lost = self._told = 0  # lines lost, and lost lines that the log has reported
+        self._lost = self._reported = 0  # lines lost, and lost lines that the log has reported
         self._descriptor = 2
         self._is_torn = False  # whether the last line was written only in part
         if self._file is not None:
@@ -95,7 +95,7 @@ class LogThread(logging.Handler):
             try:
                 self._follow_file()
                 if line:
-                    self._tell_of_lost()
+                    self._report_lost()
                     self._write(line)
             except OSError:
                 self._lose()
@@ -109,11 +109,11 @@ class LogThread(logging.Handler):
             if line and self._file is not None and sys.__stderr__ is not None and select.select([], [2], [], 0)[1]:
                 os.write(2, escape_controls(line).encode()[: select.PIPE_BUF - 1] + b"\n")
 
-    def _tell_of_lost(self) -> None:
+    def _report_lost(self) -> None:
         lost = self._lost
-        if lost > self._told:
-            self._write(self._warning("lines of the log were lost", {"lines": lost - self._told}))
-            self._told = lost
+        if lost > self._reported:
+            self._write(self._warning("lines of the log were lost", {"lines": lost - self._reported}))
+            self._reported = lost
 
     def _follow_file(self) -> None:
         """Go on in a new file, if ours has been moved away or removed."""
