@@ -460,7 +460,7 @@ class SecureChannels:
             if is_member:
                 self._replace_member(node, process, endpoint)
             else:
-                self._make_room(node)
+                self._evict(node)
                 self._clients[node] = _Client(process, secret, intro.instance)
             self._peers[process] = _Peer(node, endpoint, secret, intro.instance, intro.numbers)
         self._owner.place(node, endpoint)
@@ -477,7 +477,7 @@ class SecureChannels:
         if former is not None and former.place != endpoint and not is_expected:
             self._owner.warn_of(former.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
 
-    def _make_room(self, node: Address) -> None:
+    def _evict(self, node: Address) -> None:
         """Forget this client's former process; or the oldest client, if there are too many. A forgotten client is challenged again."""
         if node not in self._clients:
             if len(self._clients) < _MAX_CLIENTS:

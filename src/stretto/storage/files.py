@@ -65,7 +65,7 @@ class Files(ReadableFiles, Protocol):
     def append(self, name: str, data: bytes | bytearray) -> None:
         """Append to an existing file. A crash before the next `sync` may leave any part of the data.
 
-        If the disk is full, this waits for room.
+        If the disk is full, this waits for free space.
         """
 
     def sync(self, name: str) -> None:
@@ -74,7 +74,7 @@ class Files(ReadableFiles, Protocol):
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """Atomically create a file with this content, or replace the file of that name. The file is durable when this returns.
 
-        It may run in its own thread, concurrently with calls about other files. On a full disk, it waits for room if `chunks` is a
+        It may run in its own thread, concurrently with calls about other files. On a full disk, it waits for free space if `chunks` is a
         sequence; any other iterable may be large, so it raises NoSpace.
         """
 

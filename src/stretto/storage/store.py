@@ -139,7 +139,7 @@ class Store:
     `former_cluster`, what an earlier version wrote as the owner's `cluster`. `records` holds what earlier incarnations persisted, oldest
     first. Set it to an empty list after use to free the memory.
 
-    Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoSpace if the disk has no room for
+    Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoSpace if the disk has no space for
     one more copy of the data: then nothing has changed.
     """
 

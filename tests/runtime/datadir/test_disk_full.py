@@ -1,4 +1,4 @@
-"""A full disk stops no replica: it releases its ballast, then accepts only small requests, and then waits for room."""
+"""A full disk stops no replica: it releases its ballast, then accepts only small requests, and then waits for free space."""
 
 import asyncio
 import errno
@@ -97,7 +97,7 @@ def store_until_refused(client, size):
 
 
 def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path, monkeypatch):
-    """There is room for a few more bytes now and then; what is written before and after is one frame."""
+    """There is space for a few more bytes now and then; what is written before and after is one frame."""
     write, results = os.write, [3, None, 40, None, None, 1]
 
     def short(descriptor, data):
@@ -257,7 +257,7 @@ def test_a_ballast_is_taken_again_when_there_is_room(small_disks, monkeypatch):
     fill(directory)
     sizes = []
     while ballast.room_bytes != 0:
-        ballast.make_room(1, spare=False)
+        ballast.release_space(1, spare=False)
         sizes.append(ballast.room_bytes)
     assert None in sizes
     small = [size for size in sizes if size is not None]
@@ -293,7 +293,7 @@ def test_a_checkpoint_is_written_on_a_disk_that_others_have_filled(small_disks):
 
     asyncio.run(run())
     fill(directory)
-    assert records_in(directory) == list(range(1, 50))  # a start has room for its copy too
+    assert records_in(directory) == list(range(1, 50))  # a start has space for its copy too
 
 
 def test_a_compaction_is_asked_for_long_before_the_log_fills_the_disk(small_disks):
@@ -340,7 +340,7 @@ def test_a_full_disk_answers_deletes_and_goes_on_without_a_restart(tmp_path, sma
 
 
 def put_jobs_until_refused(client, size):
-    """Put one job after the other, until one is refused for want of room. Returns the numbers of those that were acknowledged."""
+    """Put one job after the other, until one is refused for want of free space. Returns the numbers of those that were acknowledged."""
     numbers = []
     with suppress(StrettoError):
         while True:

@@ -1,6 +1,6 @@
-"""The ballast of a data directory: a file that reserves room on the disk, which the replica releases when the disk is full.
+"""The ballast of a data directory: a file that reserves space on the disk, which the replica releases when the disk is full.
 
-It has room for one more copy of the data, so that a checkpoint can be written on a full disk; only a checkpoint frees what was deleted.
+It has space for one more copy of the data, so that a checkpoint can be written on a full disk; only a checkpoint frees what was deleted.
 Beyond that it has a *reserve*, from which the log goes on:
 
     three quarters of it are left   the replica accepts all requests
@@ -8,7 +8,7 @@ Beyond that it has a *reserve*, from which the log goes on:
     less than an eighth             it accepts none; the rest is for the protocol's own records
     no ballast at all               writes wait for free space
 
-Room that is free again becomes ballast again. The file holds no data. A copy of the directory may leave it out.
+Space that is free again becomes ballast again. The file holds no data. A copy of the directory may leave it out.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ _LARGEST = 1 / 16
 _SMALLEST_BYTES = 128
 """The limit on a request's size just before all requests are refused, in bytes. Most requests that delete are smaller."""
 _GROWTH = 8
-"""The limit on the log's growth before a checkpoint is due: the remaining room divided by this. A checkpoint may be a few times as large as
+"""The limit on the log's growth before a checkpoint is due: the remaining space divided by this. A checkpoint may be a few times as large as
 the log that it replaces, and its copy must still fit.
 """
-_PIECE = 64
+_CHUNKS = 64
 """The smallest step by which the ballast grows or shrinks: the size of the reserve divided by this."""
 _BLOCK_BYTES = 4_096
 """The size of a block of the file system, in bytes."""
 _AGAIN_S = 1.0
-"""The time until a write that found no room is tried again, in seconds."""
+"""The time until a write that found no free space is tried again, in seconds."""
 _NAP_S = 0.02
-"""The longest time, in seconds, until a wait for room notices that the process should exit."""
+"""The longest time, in seconds, until a wait for free space notices that the process should exit."""
 _LOOKS = 60
 """The number of consecutive checks, one a second, that must find twice the reserve free before the disk no longer counts as full."""
 
@@ -64,10 +64,10 @@ class Ballast:
 
     `hold` allocates it; the ballast of an earlier process can be released before that.
 
-    - `room_bytes`: the largest request for which there is room; None if there is room for all;
-    - `is_full`: whether the disk was full, and there is not yet enough room again;
-    - `is_tight`: whether the log should be compacted, since it is large compared with the room that is left;
-    - `waits`: whether a write waits for room. The writer sets it back when it is done.
+    - `room_bytes`: the largest request for which there is free space; None if there is space for all;
+    - `is_full`: whether the disk was full, and there is not yet enough space again;
+    - `is_tight`: whether the log should be compacted, since it is large compared with the space that is left;
+    - `waits`: whether a write waits for free space. The writer sets it back when it is done.
 
     Any thread may call the methods.
     """
@@ -78,11 +78,11 @@ class Ballast:
         self._directory = directory
         self._descriptor = descriptor
         self._reserve = 0  # the reserve's target size; 0 if there can be no ballast
-        self._copy = 0  # the room that a copy of the data needs, less what the running compaction has got
+        self._copy = 0  # the space that a copy of the data needs, less what the running compaction has got
         self._grown = 0  # by how much the data has grown since the last compaction
         self._size = self._size_on_disk()
         self._looks = 0
-        self._is_short = False  # whether the disk had too little room at the last attempt
+        self._is_short = False  # whether the disk had too little space at the last attempt
         self.waits = self._ends = False
         self._changing = Lock()
         self._log = logging.getLogger("stretto.replica")
@@ -95,7 +95,7 @@ class Ballast:
 
     @property
     def _left(self) -> int:
-        """The remaining reserve, in bytes. Negative if there is not even room for a copy."""
+        """The remaining reserve, in bytes. Negative if there is not even space for a copy."""
         return self._size - self._copy
 
     def hold(self, data_bytes: int) -> None:
@@ -109,12 +109,12 @@ class Ballast:
             self._refill()
 
     def grow(self, size: int) -> None:
-        """Note that the data, and so the room that its copy needs, has grown by `size` bytes."""
+        """Note that the data, and so the space that its copy needs, has grown by `size` bytes."""
         self._copy += size
         self._grown += size
         if self._reserve and self._left < self._reserve and self._changing.acquire(blocking=False):  # else the next call does it
             try:
-                if self._is_short:  # free room may be what was just given up for a write
+                if self._is_short:  # free space may be what was just given up for a write
                     self._judge()
                 else:
                     self._refill()
@@ -122,7 +122,7 @@ class Ballast:
                 self._changing.release()
 
     def look(self) -> None:
-        """Refill the ballast from newly freed space. To be called once a second while room is scarce and no compaction runs."""
+        """Refill the ballast from newly freed space. To be called once a second while space is scarce and no compaction runs."""
         with self._changing:
             self._refill()
             self._looks = self._looks + 1 if self.room_bytes is None and self.free_bytes() >= 2 * self._reserve else 0
@@ -131,8 +131,8 @@ class Ballast:
                 self._log.info("the disk is not full any more", extra={"details": self._details()})
 
     def _refill(self) -> None:
-        """Allocate as much of the missing room as the disk has, in chunks: Btrfs frees what one call has allocated only as a whole."""
-        step = self._reserve // _PIECE + _BLOCK_BYTES
+        """Allocate as much of the missing space as the disk has, in chunks: Btrfs frees what one call has allocated only as a whole."""
+        step = self._reserve // _CHUNKS + _BLOCK_BYTES
         try:
             while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
                 if not self._take(step - step % _BLOCK_BYTES):
@@ -170,7 +170,7 @@ class Ballast:
         return disk.f_bavail * disk.f_frsize
 
     def _take(self, more: int) -> bool:
-        """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was room for that.
+        """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was space for that.
 
         Raises OSError if the file cannot be opened for another reason, such as a limit of open files.
         """
@@ -190,14 +190,14 @@ class Ballast:
             elif failure in NO_SPACE:
                 os.ftruncate(descriptor, self._size)
             else:
-                self._reserve = 0  # this file system reserves no room
+                self._reserve = 0  # this file system reserves no free space
             return not failure
         except OSError:
             return False
         finally:
             os.close(descriptor)
 
-    def make_room(self, wanted: int, *, spare: bool) -> None:
+    def release_space(self, wanted: int, *, spare: bool) -> None:
         """Release ballast or wait, after a write of `wanted` bytes has found the disk full. Returns when the write should be retried.
 
         `spare`: the write belongs to a checkpoint. It uses the copy's space first, and raises NoSpace rather than wait or take the last
@@ -208,7 +208,7 @@ class Ballast:
             least = int(self._reserve * _LAST / 2) if spare else 0
             if self._size > least:
                 former = self._size
-                self._shrink(max(least, former - max(wanted, self._copy // _PIECE if spare else self._reserve // _PIECE)))
+                self._shrink(max(least, former - max(wanted, self._copy // _CHUNKS if spare else self._reserve // _CHUNKS)))
                 if spare:
                     self._copy = max(0, self._copy - (former - self._size))
                 return self._judge()
@@ -226,7 +226,7 @@ class Ballast:
         self._size = size - size % _BLOCK_BYTES
         with suppress(OSError), open(BALLAST, "r+b", opener=self._open) as file:  # the file holds no data, and may have been removed
             file.truncate(min(self._size, os.fstat(file.fileno()).st_size))
-            os.fsync(file.fileno())  # some file systems free the room only now
+            os.fsync(file.fileno())  # some file systems free the space only now
 
     def _open(self, name: str, flags: int) -> int:
         return open_private(name, flags, dir_fd=self._descriptor)
@@ -242,12 +242,12 @@ class Ballast:
             sleep(_NAP_S)
 
     def end(self) -> None:
-        """Stop waiting for room, because the process is stopping. A signal handler may call this."""
+        """Stop waiting for free space, because the process is stopping. A signal handler may call this."""
         self._ends = True
 
     def metrics(self) -> dict[str, Any] | None:
         """While the disk is full: the remaining reserve, the limit on requests, whether inodes are lacking, and whether the last
-        check has found room again. Otherwise None.
+        check has found free space again. Otherwise None.
         """
         if not self.is_full:
             return None

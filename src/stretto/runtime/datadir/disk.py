@@ -62,10 +62,11 @@ class Disk:
     """The store of replica `index` in the directory `data`.
 
     `owner`: the digest of the cluster and the index with which the data is marked, if they differ from the present ones.
-    `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction, because room is scarce or a file is lost.
+    `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction, because space is scarce or a file is lost.
     `ask_for_sync()`: asks for a `sync`, because a compaction or a hint has waited.
 
-    When the disk is full, what has to be written waits for room; see `stretto.runtime.datadir.ballast`. A compaction is tried again later.
+    When the disk is full, what has to be written waits for free space; see `stretto.runtime.datadir.ballast`. A compaction is tried again
+    later.
 
     Raises Corrupt if the data is damaged, StorageFailure, and ConfigurationError if the directory cannot be used or belongs to another
     replica.
@@ -80,7 +81,7 @@ class Disk:
         self._look: asyncio.TimerHandle | None = None
         self._files_look: asyncio.TimerHandle | None = None
         self._small: dict[str, bytes] = {}  # the contents of the files beside the data
-        self._postponed: tuple[Compaction, int] | None = None  # for lack of room; with the bytes that its last attempt wrote
+        self._postponed: tuple[Compaction, int] | None = None  # for lack of free space; with the bytes that its last attempt wrote
         self._is_given_up = False
         try:
             check_trust(self.files)
@@ -172,7 +173,7 @@ class Disk:
             self.files.sync_removals()
 
     def _open(self, open_store: Callable[[], Store]) -> Store:
-        """Open the store when there is room for one more copy of the data."""
+        """Open the store when there is space for one more copy of the data."""
         while True:
             try:
                 return open_store()
@@ -184,11 +185,11 @@ class Disk:
                 )
                 for _ in range(_TRIES):
                     sleep(_AGAIN_S)
-                    if self._has_room_for(error.written_bytes):
+                    if self._has_space_for(error.written_bytes):
                         break
 
     def _cut_torn_end(self) -> bool:
-        """Free the room of a write that was never completed: it may have filled the disk. Returns whether that has worked."""
+        """Free the space of a write that was never completed: it may have filled the disk. Returns whether that has worked."""
         for file in read_contents(self.files):
             if file.torn_bytes:
                 with suppress(OSError):
@@ -196,7 +197,7 @@ class Disk:
                     return True
         return False
 
-    def _has_room_for(self, too_little: int) -> bool:
+    def _has_space_for(self, too_little: int) -> bool:
         """Whether the free space is clearly more than `too_little`, the bytes that a failed attempt had written."""
         return self.ballast.free_bytes() > too_little * _MORE
 
@@ -255,7 +256,7 @@ class Disk:
                 self._postponed = None  # the new compaction supersedes a postponed one
                 self._begin_compaction(loop, compaction)
         if self._look is None and self._lacks_space:
-            self._look = loop.call_later(0, self._look_for_room, loop)
+            self._look = loop.call_later(0, self._check_space, loop)
         if self._files_look is None:
             self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
 
@@ -273,7 +274,7 @@ class Disk:
             self.ask_for_sync()
         for name in self.files.lost():
             if name in self._small:
-                self.files.replace(name, iter([self._small[name]]))  # as for a checkpoint: it does not wait for room
+                self.files.replace(name, iter([self._small[name]]))  # as for a checkpoint: it does not wait for free space
             else:
                 self.on_full()
 
@@ -300,14 +301,14 @@ class Disk:
             with suppress(RuntimeError):  # the loop has ended
                 loop.call_soon_threadsafe(self.on_failure, error)
 
-    def _look_for_room(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Refill the ballast. Then resume a compaction that lacked room, or ask for a compaction that frees deleted data."""
-        self._look = loop.call_later(_AGAIN_S, self._look_for_room, loop) if self._lacks_space else None
+    def _check_space(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Refill the ballast. Then resume a compaction that lacked free space, or ask for a compaction that frees deleted data."""
+        self._look = loop.call_later(_AGAIN_S, self._check_space, loop) if self._lacks_space else None
         if self._store.is_held:
             return
         ballast = self.ballast
         ballast.look()
-        if self._postponed is not None and not self._store.pending and self._has_room_for(self._postponed[1]):
+        if self._postponed is not None and not self._store.pending and self._has_space_for(self._postponed[1]):
             (compaction, _), self._postponed = self._postponed, None
             compaction.lacks_space = False
             self._begin_compaction(loop, compaction)

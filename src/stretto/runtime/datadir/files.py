@@ -25,7 +25,7 @@ from stretto.storage.format import CHECKPOINT, SEGMENT
 
 _T = TypeVar("_T")
 _ENTRY_BYTES = 4_096
-"""The room that an entry of the directory may need, in bytes."""
+"""The space that an entry of the directory may need, in bytes."""
 _SPARES = 4
 """The number of spare descriptors kept for opening files: a new segment, a checkpoint, and their replacements."""
 _FILES_PATIENCE_NS = 30_000_000_000
@@ -116,7 +116,7 @@ class DirectoryFiles(ReadOnlyDirectory):
     Files are reached through the directory's descriptor, so it stays in use if it is renamed, until another directory takes its path.
     If it is deleted, it is made again.
 
-    `ballast` releases room for writes when the disk is full.
+    `ballast` releases space for writes when the disk is full.
 
     Raises ConfigurationError if the directory cannot be made or opened, or if another process uses it.
     """
@@ -244,7 +244,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         try:
             with (
                 self._failing("cannot be written", name),
-                self._with_room(partial(self._with_file, partial(self._file, unfinished, "wb")), _ENTRY_BYTES, spare) as file,
+                self._with_space(partial(self._with_file, partial(self._file, unfinished, "wb")), _ENTRY_BYTES, spare) as file,
             ):
                 for chunk in chunks:
                     self._write(file.fileno(), chunk, spare)
@@ -257,7 +257,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                 os.unlink(unfinished, dir_fd=self._descriptor)
             raise
         with self._failing("cannot be renamed to its final name", name):
-            self._with_room(partial(os.rename, unfinished, name, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor), _ENTRY_BYTES)
+            self._with_space(partial(os.rename, unfinished, name, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor), _ENTRY_BYTES)
         if not spare:
             self.ballast.waits = False
         self._fsync(self._descriptor, self.place)
@@ -273,7 +273,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         for other in filter(is_data_file, tuple(self._sizes)) if newest else ():
             if (generation_of(other, CHECKPOINT) or generation_of(other, SEGMENT) or 0) < (newest or 0):
                 del self._sizes[other]
-                if other in self._appended and other not in self.names():  # no compaction finds it, and it holds room while it is open
+                if other in self._appended and other not in self.names():  # no compaction finds it, and it holds space while it is open
                     self.remove(other)
 
     def remove(self, name: str) -> None:
@@ -342,21 +342,21 @@ class DirectoryFiles(ReadOnlyDirectory):
         return descriptor
 
     def _write(self, descriptor: int, data: bytes | bytearray, spare: bool = False) -> None:
-        """Write all of the data. If there was room for a part of it, the rest follows that part, so no file has a gap."""
+        """Write all of the data. If there was space for a part of it, the rest follows that part, so no file has a gap."""
         left = memoryview(data)
         while left:
-            left = left[self._with_room(partial(os.write, descriptor, left), len(left), spare) :]
+            left = left[self._with_space(partial(os.write, descriptor, left), len(left), spare) :]
         self._count(bytes_written=len(data))
 
-    def _with_room(self, call: Callable[[], _T], size: int, spare: bool = False) -> _T:
-        """The result of a system call that needs `size` bytes on the disk. See `Ballast.make_room`."""
+    def _with_space(self, call: Callable[[], _T], size: int, spare: bool = False) -> _T:
+        """The result of a system call that needs `size` bytes on the disk. See `Ballast.release_space`."""
         while True:
             try:
                 return call()
             except OSError as error:
                 if error.errno not in NO_SPACE:
                     raise
-                self.ballast.make_room(size, spare=spare)
+                self.ballast.release_space(size, spare=spare)
 
     def data_bytes(self) -> int:
         """The size of the checkpoints and segments."""

@@ -27,7 +27,7 @@ from stretto.storage.files import NoSpace
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
-"""The most bytes that one call receives, though always room for eight datagrams. The limit matters because a batch is handled whole."""
+"""The most bytes that one call receives, though always space for eight datagrams. The limit matters because a batch is handled whole."""
 _UNREADABLE = 20
 """The number of consecutive failed receives after which the sockets are reopened."""
 _MAX_MESSAGES = 0xFFFF

@@ -55,7 +55,7 @@ def keep_alive(sock: socket.socket) -> None:
 class Accepting:
     """Accepts the connections to `listener` in `loop`, and gives them to `take`, until it is closed. The listener is the caller's.
 
-    `make_room` is called when accepting has failed, as when the table of files is full.
+    `evict` is called when accepting has failed, as when the table of files is full.
 
     (asyncio's own server stops listening for good if the system lacks resources both at an accept and at its retry.)
     """
@@ -66,10 +66,10 @@ class Accepting:
         listener: socket.socket,
         take: Callable[[socket.socket], object],
         failures: Failures,
-        make_room: Callable[[], None] = lambda: None,
+        evict: Callable[[], None] = lambda: None,
     ) -> None:
         self._loop = loop
-        self._make_room = make_room
+        self._evict = evict
         self._listener = listener
         self._take = take
         self._failures = failures
@@ -84,7 +84,7 @@ class Accepting:
 
     def _begin_later(self, error: OSError) -> None:
         self._failures.bear("accepting connections", error)
-        self._make_room()
+        self._evict()
         self._timer = self._loop.call_later(_AGAIN_S, self._begin)
 
     def _accept(self) -> None:
@@ -125,14 +125,14 @@ class Server:
         self._protocol = protocol
         self._tls = tls
         self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
-        self._accepting = [Accepting(self._loop, listener, self._take, failures, self._make_room) for listener in listeners]
+        self._accepting = [Accepting(self._loop, listener, self._take, failures, self._evict) for listener in listeners]
 
     def _take(self, connection: socket.socket) -> None:
         task = self._loop.create_task(self._open(connection))
         self._opening[task] = None
         task.add_done_callback(self._opening.pop)
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         """Give up the oldest handshake: a port probe that never closes would keep its file for a minute."""
         for task in islice(self._opening, 1):
             task.cancel()

@@ -131,7 +131,7 @@ class Streams:
         self._last_busy: asyncio.Transport | None = None
         self._listener = listener
         self._taking: set[asyncio.Task[Any]] = set()
-        self._accepting = None if listener is None else Accepting(loop, listener, self.take, owner.failures, self.make_room)
+        self._accepting = None if listener is None else Accepting(loop, listener, self.take, owner.failures, self.evict)
         self._sweep = loop.call_later(_IDLE_S / 2, self._close_idle)
 
     @property
@@ -151,7 +151,7 @@ class Streams:
         self._taking.add(task)
         task.add_done_callback(self._taking.discard)
 
-    def make_room(self) -> None:
+    def evict(self) -> None:
         """Close the connections that have been silent for longest, until no more are open than allowed."""
         for _ in range(len(self.incoming) - allowed_connections(MAX_OPEN_CONNECTIONS)):
             del self.incoming[oldest := next(iter(self.incoming))]
@@ -197,14 +197,14 @@ class Streams:
         """
         peer, is_full = self.peers.get(destination), self.queued_bytes >= _ALL_QUEUED_BYTES
         if peer is None:
-            has_room = destination < FIRST_CLIENT or len(self.peers) < _MAX_PEERS
+            has_capacity = destination < FIRST_CLIENT or len(self.peers) < _MAX_PEERS
         elif peer.queue.is_in_flight(message):
             self.counters["repeated"] += 1
             return False
         else:
             queued = peer.queue.queued_bytes
-            has_room = not peer.is_down and queued < min(_QUEUED_BYTES, self.max_bytes) and not (is_full and queued)
-        if not has_room or self.is_closed:
+            has_capacity = not peer.is_down and queued < min(_QUEUED_BYTES, self.max_bytes) and not (is_full and queued)
+        if not has_capacity or self.is_closed:
             self.counters["dropped"] += 1
             return False
         if is_full:
@@ -284,7 +284,7 @@ class Connection(asyncio.Protocol):
         self.host = endpoint_to_int(remote) >> 16
         if self.peer is None:
             self._streams.incoming[self] = None
-            self._streams.make_room()
+            self._streams.evict()
         else:
             self.peer.attach(self)
 

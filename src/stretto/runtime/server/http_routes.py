@@ -54,7 +54,7 @@ _READ_SECONDS = 60.0
 class HttpEndpoints:
     """The HTTP server of the member with this port, from the start of its process to the end.
 
-    It serves while there is no node: the process reads its data, waits for room or for the network, or is between two epochs. So a
+    It serves while there is no node: the process reads its data, waits for free space or for the network, or is between two epochs. So a
     liveness probe restarts nothing, and a change of members needs neither the port nor the certificate again.
     """
 

@@ -29,7 +29,7 @@ def log_waiting(reason: str) -> None:
 def ended_by_signals(end: Callable[[int], object]) -> Iterator[list[int]]:
     """While the context lasts, SIGTERM and SIGINT call `end` with their number. Yields the list of those that have come.
 
-    (The loop's own handlers need room in a pipe, which the alarms of a busy node's watchdog would fill.)
+    (The loop's own handlers need space in a pipe, which the alarms of a busy node's watchdog would fill.)
     """
     received: list[int] = []
 
