@@ -1,7 +1,7 @@
 """Bytes from the network to the node of a replica, guided by coverage: `make fuzz-bytes SECONDS=600`.
 
-The first byte of an input says who sends the rest: a stranger, as it is; or a client or another member, sealed with its key and behind the
-header of a frame. Each input meets a replica that has just come into service. Nothing may raise.
+The first byte of an input says who sends the rest: an unknown sender, as it is; or a client or another member, sealed with its key and
+behind the header of a frame. Each input meets a replica that has just come into service. Nothing may raise.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ with atheris.instrument_imports(include=["stretto"]):
     PROTOCOL, SERVICE = protocol("adaptive"), service("stretto.apps.kv:KeyValueStore")  # imports more
 
 CONFIG = ClusterConfig(tuple(Member(f"replica-{index}", 1) for index in range(3)))
-RING = Keyring(b"fuzz", {1: bytes(32)}, 1)
-STRANGER, CLIENT, MEMBER = 66, 77, 1
+KEYRING = Keyring(b"fuzz", {1: bytes(32)}, 1)
+OUTSIDER, CLIENT, MEMBER = 66, 77, 1
 
 
 class Process:
@@ -78,11 +78,11 @@ def one_input(data: bytes) -> None:
     for source, message in PRELUDE:
         node.on_message(source, message)
         port.end_burst(node)
-    replica = Process(RING, 0, 0)
-    keys, member, place = ((client_key(RING, Role.WRITER, "fuzz"), None, CLIENT), (RING, MEMBER, MEMBER))[data[0] % 2]
+    replica = Process(KEYRING, 0, 0)
+    keys, member, place = ((client_key(KEYRING, Role.WRITER, "fuzz"), None, CLIENT), (KEYRING, MEMBER, MEMBER))[data[0] % 2]
     sender = Process(keys, member, place)
     if data[0] >= 128:
-        arrived = [(STRANGER, data[1:])]
+        arrived = [(OUTSIDER, data[1:])]
     else:
         introduce(sender, replica)
         header = Framing(CONFIG.digest(), sender.channels.node, PROTOCOL.message_types, 65_000).pack([GetTime(1)])[0][0][: HEADER_BYTES - 3]
@@ -110,7 +110,7 @@ def introduce(sender: Process, replica: Process) -> None:
 def write_first_corpus(directory: Path) -> None:
     """Real messages, to begin with."""
     framing = Framing(CONFIG.digest(), 0, PROTOCOL.message_types, 65_000)
-    client = Process(client_key(RING, Role.WRITER, "fuzz"), None, CLIENT).channels.node
+    client = Process(client_key(KEYRING, Role.WRITER, "fuzz"), None, CLIENT).channels.node
     operation = b"\x93\xa3put\xc4\x01a\xc4\x01b"
     messages: list[Any] = [Request(client, 0, 7, 1, 1, ()), Request(client, 1 << 62, 1, 1, 1, (operation,)), Query(1, (operation,))]
     for number, (sender, message) in enumerate([(0, message) for message in messages] + [(1, message) for _, message in PRELUDE]):

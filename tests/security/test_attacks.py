@@ -58,10 +58,10 @@ class Sealed:
         self.processes = Processes(self.config, folder, partial(setattr, network_monitor, "_LOOKUPS_NS", SOON_NS))
         self.sent: list[Datagram] = []
 
-    def use(self, ring: Keyring) -> None:
-        """Give all members another ring."""
-        self.ring = ring
-        write_keys(self.file, ring)
+    def use(self, keyring: Keyring) -> None:
+        """Give all members another keyring."""
+        self.ring = keyring
+        write_keys(self.file, keyring)
 
     def config_of(self, name: str, role: Role = Role.WRITER) -> ClusterConfig:
         """The configuration of a client with a new key."""
@@ -98,7 +98,7 @@ def count_for_ever(cluster: stretto.Cluster) -> None:
         count(cluster)
 
 
-def stranger() -> socket.socket:
+def outsider() -> socket.socket:
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.bind(("127.0.0.1", 0))
     return sock
@@ -116,7 +116,7 @@ def test_recorded_requests_are_not_executed_again(sealed: Sealed) -> None:
     sealed.processes.children[2].kill()
     sealed.processes.children[2].join()
     sealed.processes.children[2] = sealed.processes.start(2, bootstrap=False)
-    with stranger() as elsewhere, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as there:
+    with outsider() as elsewhere, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as there:
         there.bind(place)
         for sock in (elsewhere, there):
             for endpoint, data in recorded * 3:
@@ -187,7 +187,7 @@ class Translator:
 
     def __init__(self, member: Member) -> None:
         self._member = (member.host, member.port)
-        self._inside, self._outside = stranger(), stranger()
+        self._inside, self._outside = outsider(), outsider()
         self.port = self._inside.getsockname()[1]
         self._client: tuple[str, int] | None = None
         self._ends = threading.Event()
@@ -195,7 +195,7 @@ class Translator:
 
     def change(self) -> None:
         """Use another port towards the member from now on."""
-        self._outside = stranger()
+        self._outside = outsider()
 
     def _run(self) -> None:
         while not self._ends.is_set():
@@ -299,7 +299,7 @@ def flood(recorded: list[Datagram], seed: int, begins: Any) -> None:
     rng = random.Random(seed)
     begins.wait()
     began = time.monotonic()
-    with stranger() as sock:
+    with outsider() as sock:
         for number in range(0, DATAGRAMS, BATCH):
             datagrams = [rng.choice(recorded) for _ in range(BATCH)]
             # Nine of ten have the name of a process that does not exist.

@@ -17,7 +17,7 @@ from stretto.security.keys import read_keyring, read_keys, write_keys
 
 @pytest.fixture(autouse=True)
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the command runs, with a ring and a client's key."""
+    """Where the command runs, with a keyring and a client's key."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv(KEYS_VARIABLE, raising=False)
     assert run(["keys", "new"]) == 0
@@ -116,7 +116,7 @@ def test_a_member_needs_the_ring(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize("slow", [["client", "reports"], ["rotate"], ["revoke", "--unknown", "other"]], ids=lambda line: line[0])
 def test_a_revocation_is_not_lost_to_another_command(slow: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    """That one has read the ring before, and would write it afterwards."""
+    """That one has read the keyring before, and would write it afterwards."""
     revoking = threading.Thread(target=run, args=(["keys", "revoke", "shop"],))
 
     def write_late(*arguments, **options) -> None:

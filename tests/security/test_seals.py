@@ -19,8 +19,8 @@ from stretto.security.keys import ClientKey, Keyring, Keys, apart, client_key, n
 from stretto.security.layout import ALL, BY_STREAM, CHALLENGE, INTRODUCTION, START_BYTES, TO_ONE
 from stretto.security.member_table import MemberTable
 
-RING = new_keyring()
-ALICE = client_key(RING, Role.WRITER, "alice")
+KEYRING = new_keyring()
+ALICE = client_key(KEYRING, Role.WRITER, "alice")
 SECOND_NS = 1_000_000_000
 
 
@@ -52,7 +52,7 @@ class Wire:
             if sent.to in self.processes:
                 self.processes[sent.to].receive(sent.place, sent.data)
 
-    def member(self, index: int, keys: Keys = RING, place: int | None = None) -> Process:
+    def member(self, index: int, keys: Keys = KEYRING, place: int | None = None) -> Process:
         return Process(self, keys, index, 100 + index if place is None else place)
 
     def client(self, keys: Keys = ALICE, place: int = 1_000) -> Process:
@@ -117,8 +117,8 @@ def acquainted(wire: Wire) -> tuple[Process, Process]:
 
 
 def test_members_do_not_hear_what_an_observer_says_at_its_own_place(wire: Wire) -> None:
-    """It has their ring, and there it is member 0."""
-    member, observer = wire.member(1), wire.member(0, apart(RING))
+    """It has their keyring, and there it is member 0."""
+    member, observer = wire.member(1), wire.member(0, apart(KEYRING))
     observer.say(1, b"a vote")
     assert member.heard == []
     wire.member(0).say(1, b"a vote")
@@ -127,14 +127,14 @@ def test_members_do_not_hear_what_an_observer_says_at_its_own_place(wire: Wire) 
 
 def test_an_observer_and_a_client_of_the_members_do_not_take_each_other_for_strangers(wire: Wire) -> None:
     """Clients learn of a new member a moment before it is one."""
-    observer, client = wire.member(0, apart(RING)), wire.client()
+    observer, client = wire.member(0, apart(KEYRING)), wire.client()
     client.say(0, b"too early")
     observer.say(1, b"too late")
     wire.member(1).receive(100, wire.recorded[-1].data)
     assert [process.warnings for process in wire.processes.values()] == [[], [], []]
-    stranger = wire.client(client_key(new_keyring(), Role.WRITER, "stranger"), 2_000)
-    stranger.say(0, b"hello")
-    assert stranger.warnings == ["rejects this one: its keys are those of another cluster"]
+    outsider = wire.client(client_key(new_keyring(), Role.WRITER, "stranger"), 2_000)
+    outsider.say(0, b"hello")
+    assert outsider.warnings == ["rejects this one: its keys are those of another cluster"]
 
 
 def test_the_first_frame_arrives_after_an_introduction(wire: Wire) -> None:
@@ -229,7 +229,7 @@ def test_what_one_member_said_to_another_is_not_heard_by_a_third(wire: Wire) -> 
 
 def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
     member, alice = acquainted(wire)
-    eve = wire.client(client_key(RING, Role.WRITER, "eve"), 2_000)
+    eve = wire.client(client_key(KEYRING, Role.WRITER, "eve"), 2_000)
     eve.say(0, b"eve")
     assert member.heard[-1] == (2_000, b"eve")
     # What eve seals, in the name of alice's process or of member 1's.
@@ -242,7 +242,7 @@ def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
         member.receive(2_000, sealed[:8] + theirs[8:START_BYTES] + sealed[START_BYTES:])
     assert len(member.heard) == known
     # An introduction of eve's, with the name of alice: the secret does not fit.
-    liar = wire.client(ClientKey(ALICE.cluster, 1, Role.WRITER, "alice", client_key(RING, Role.WRITER, "eve").secret), 3_000)
+    liar = wire.client(ClientKey(ALICE.cluster, 1, Role.WRITER, "alice", client_key(KEYRING, Role.WRITER, "eve").secret), 3_000)
     liar.say(0, b"I am alice")
     higher = wire.client(ClientKey(ALICE.cluster, 1, Role.ADMIN, "alice", ALICE.secret), 4_000)
     higher.say(0, b"I am an admin")
@@ -252,7 +252,7 @@ def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
 
 def test_a_frame_names_the_sender_whose_key_it_has(wire: Wire) -> None:
     """Otherwise a reader could name its own endpoint, which is the address of a client that may do everything."""
-    member, reader = wire.member(0), wire.client(client_key(RING, Role.READER, "reader"))
+    member, reader = wire.member(0), wire.client(client_key(KEYRING, Role.READER, "reader"))
     config = bytes(8)
 
     def frame(sender: Address) -> bytes:
@@ -305,7 +305,7 @@ def test_what_a_client_said_is_not_reflected_to_it(wire: Wire) -> None:
 def test_the_role_is_part_of_the_address() -> None:
     wire = Wire()
     for role in Role:
-        node = wire.client(client_key(RING, role, "somebody")).channels.node
+        node = wire.client(client_key(KEYRING, role, "somebody")).channels.node
         assert role_of(node) is role
         assert (node >= FIRST_READER) == (role is Role.READER)
         assert node < 1 << 62
@@ -314,7 +314,7 @@ def test_the_role_is_part_of_the_address() -> None:
 def test_a_new_place_counts_after_an_answer_from_there(wire: Wire) -> None:
     member, client = acquainted(wire)
     (sealed,) = client.channels.seal(0, [b"caught"])
-    wire.processes[6_666] = eve = wire.client(client_key(RING, Role.WRITER, "eve"), 6_666)
+    wire.processes[6_666] = eve = wire.client(client_key(KEYRING, Role.WRITER, "eve"), 6_666)
     member.receive(6_666, sealed)  # eve was faster with it than the client
     wire.run()
     assert member.heard[-1] == (1_000, b"caught")
@@ -343,26 +343,26 @@ def test_an_old_introduction_does_not_bring_old_frames_back(wire: Wire) -> None:
 
 
 def test_revoked_names_and_replaced_keys(wire: Wire) -> None:
-    member = wire.member(0, revoked(RING, "alice"))
+    member = wire.member(0, revoked(KEYRING, "alice"))
     alice = wire.client()
     alice.say(0, b"hello")
     assert member.heard == []
     assert set(alice.warnings) == {"rejects this one: its name is revoked"}
     assert set(member.warnings) == {"is rejected: its name is revoked"}
 
-    ring, _ = rotated(RING)
-    newer = client_key(ring, Role.WRITER, "alice")
+    keyring, _ = rotated(KEYRING)
+    newer = client_key(keyring, Role.WRITER, "alice")
     assert newer.generation == 2
     for step, heard_with in enumerate(((ALICE, newer), (ALICE, newer), (newer,))):
         for keys in (newer, ALICE):
             wire = Wire()
-            member, other, client = wire.member(0, ring), wire.member(1, ring), wire.client(keys)
+            member, other, client = wire.member(0, keyring), wire.member(1, keyring), wire.client(keys)
             client.say(0, b"hello")
             other.say(0, b"hello")
             expected = [(1_000, b"hello")] if keys in heard_with else []
             assert member.heard == [*expected, (101, b"hello")], f"step {step}"
         if step < 2:
-            ring, _ = rotated(ring)
+            keyring, _ = rotated(keyring)
     assert "its key was replaced" in client.warnings[0]
 
 
@@ -376,11 +376,11 @@ def test_a_member_whose_index_is_gone_is_not_told_to_change_its_key(wire: Wire) 
 
 
 def test_members_with_neighbouring_steps_of_a_rotation_hear_each_other() -> None:
-    rings = [RING]
+    keyrings = [KEYRING]
     for _ in range(3):
-        rings.append(rotated(rings[-1])[0])
-    assert [ring.generation for ring in rings] == [1, 1, 2, 2]
-    for one, next_one in pairwise(rings):
+        keyrings.append(rotated(keyrings[-1])[0])
+    assert [keyring.generation for keyring in keyrings] == [1, 1, 2, 2]
+    for one, next_one in pairwise(keyrings):
         wire = Wire()
         members = wire.member(0, one), wire.member(1, next_one)
         for member, other in (members, members[::-1]):
@@ -436,7 +436,7 @@ def test_a_thread_beside_the_node_never_repeats_a_number(wire: Wire) -> None:
 
 
 def test_key_files_show_no_secret(tmp_path: Path) -> None:
-    for keys in (RING, ALICE):
+    for keys in (KEYRING, ALICE):
         secret = next(iter(keys.secrets.values())) if isinstance(keys, Keyring) else keys.secret
         shown = f"{keys!r} {keys}"
         assert secret.hex() not in shown

@@ -167,7 +167,7 @@ class _Client(NamedTuple):
 class SecureChannels:
     """Encrypts a process's outgoing frames, and authenticates and decrypts its incoming ones.
 
-    Parameters: `keys`, a member's ring or a client's key; `member`, the address of a member, or None for a client; `members`, how many
+    Parameters: `keys`, a member's keyring or a client's key; `member`, the address of a member, or None for a client; `members`, how many
     there are; `random_bytes` and `now_ns`, randomness and a monotonic clock; `instance`, that of a client that goes on with another key;
     `places`, the table of the members' processes; by default they are listed where the owner has them.
 
@@ -199,7 +199,7 @@ class SecureChannels:
         self.node = _client_address(self._role, self._name, self.instance) if member is None else member
         self._id = _process_id(self._role, self._name, self.instance, keys.generation)
         self._cookie_key = random_bytes(INSTANCE_BYTES)
-        self._to_strangers, self._to_members, self._about_us = _RateLimiter(), _RateLimiter(), _RateLimiter()
+        self._to_unknown_senders, self._to_members, self._about_us = _RateLimiter(), _RateLimiter(), _RateLimiter()
         self._peers: dict[bytes, _Peer] = {}  # by the process id in frames
         self._clients: dict[Address, _Client] = {}
         self._member_ids: dict[Address, bytes] = {}
@@ -366,7 +366,7 @@ class SecureChannels:
     def _may_reply(self, endpoint: int) -> bool:
         """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""
         is_members = any(self._owner.endpoints.get(member) == endpoint for member in range(self._members))
-        return (self._to_members if is_members else self._to_strangers).allows(self._now_ns())
+        return (self._to_members if is_members else self._to_unknown_senders).allows(self._now_ns())
 
     def _on_challenge(self, endpoint: int, data: bytes) -> None:
         """Introduce this process to the challenger, and resend the frames that it has dropped."""

@@ -1,12 +1,12 @@
 """The key files of a cluster.
 
-All members have the *ring*, a file with one secret for each generation of keys. A client has a key file of its own, which is derived from
-the ring by the client's role and name; so the members know every client's key without a list.
+All members have the *keyring*, a file with one secret for each generation of keys. A client has a key file of its own, which is derived
+from the keyring by the client's role and name; so the members know every client's key without a list.
 
     secret (generation) --derive("client", role, name)--> the client's secret
     secret (generation) --derive("members")-------------> the secret of frames between members
 
-A ring may hold several generations, so keys can be replaced while the cluster runs: members accept all of them, and encrypt with one.
+A keyring may hold several generations, so keys can be replaced while the cluster runs: members accept all of them, and encrypt with one.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from stretto.core.text_files import read_text
 SECRET_BYTES = 32
 CLUSTER_BYTES = 4
 OPERATOR = "operator"
-"""The name of a client that has the ring itself, as commands on a member's machine do."""
+"""The name of a client that has the keyring itself, as commands on a member's machine do."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
@@ -46,7 +46,7 @@ def derive(secret: bytes, *parts: Any) -> bytes:
 class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_unknown_fields=True):
     """The keys of the members.
 
-    - `cluster`: tells rings apart, and is no secret;
+    - `cluster`: tells keyrings apart, and is no secret;
     - `secrets`: by generation; `used`: the generation that the members encrypt with;
     - `revoked`: the names of clients that are refused;
     - `made`: the names for which keys were made with this file. Members do not need them.
@@ -76,16 +76,16 @@ class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forb
 
     @property
     def fingerprint(self) -> str:
-        """A short text that differs for rings with other secrets, in another step of a rotation, or with other revocations."""
+        """A short text that differs for keyrings with other secrets, in another step of a rotation, or with other revocations."""
         return derive(self.secrets[self.used], "fingerprint", sorted(self.secrets.items()), self.used, sorted(self.revoked))[:4].hex()
 
     def members_secret(self, generation: int) -> bytes | None:
-        """The secret of frames between members; None if the ring has no such generation."""
+        """The secret of frames between members; None if the keyring has no such generation."""
         secret = self.secrets.get(generation)
         return None if secret is None else derive(secret, "members")
 
     def client_secret(self, generation: int, role: Role, name: str) -> bytes | None:
-        """The secret of a client; None if the ring has no such generation."""
+        """The secret of a client; None if the keyring has no such generation."""
         secret = self.secrets.get(generation)
         return None if secret is None else derive(secret, "client", int(role), name)
 
@@ -120,12 +120,12 @@ Keys: TypeAlias = Keyring | ClientKey
 
 
 def new_keyring() -> Keyring:
-    """A ring with a new secret."""
+    """A keyring with a new secret."""
     return Keyring(secrets.token_bytes(CLUSTER_BYTES), {1: secrets.token_bytes(SECRET_BYTES)}, 1)
 
 
-def client_key(ring: Keyring, role: Role, name: str) -> ClientKey:
-    """The key of a client, of the ring's newest generation. Raises ConfigurationError if the name cannot be used."""
+def client_key(keyring: Keyring, role: Role, name: str) -> ClientKey:
+    """The key of a client, of the keyring's newest generation. Raises ConfigurationError if the name cannot be used."""
     if not _NAME.fullmatch(name) or name == OPERATOR:
         taken = (
             "is reserved for holders of the keyring"
@@ -133,12 +133,12 @@ def client_key(ring: Keyring, role: Role, name: str) -> ClientKey:
             else "is not a valid name; use up to 64 letters, digits and . _ @ -"
         )
         raise ConfigurationError(f"{name!r} {taken}")
-    if name in ring.revoked:
+    if name in keyring.revoked:
         raise ConfigurationError(f"{name!r} is revoked and cannot be reused; choose another name")
-    newest = max(ring.secrets)
-    secret = ring.client_secret(newest, role, name)
+    newest = max(keyring.secrets)
+    secret = keyring.client_secret(newest, role, name)
     assert secret is not None
-    return ClientKey(ring.cluster, newest, role, name, secret)
+    return ClientKey(keyring.cluster, newest, role, name, secret)
 
 
 def write_keys(file: Path, keys: Keys, *, new: bool = False) -> None:
@@ -172,7 +172,7 @@ def read_keys(file: Path) -> Keys:
 
 
 def read_keyring(file: Path) -> Keyring:
-    """Read a ring. Raises ConfigurationError, also if the file is a client's."""
+    """Read a keyring. Raises ConfigurationError, also if the file is a client's."""
     keys = read_keys(file)
     if not isinstance(keys, Keyring):
         raise ConfigurationError(f"is the key of the client {keys.name!r}; use the members' keyring here", file=file)
@@ -189,31 +189,31 @@ def cluster_apart(cluster: bytes) -> bytes:
     return blake2b(cluster, digest_size=CLUSTER_BYTES, person=b"observer").digest()
 
 
-def rotated(ring: Keyring) -> tuple[Keyring, str]:
-    """The ring after the next of three steps that replace its keys, and what has to be done after it.
+def rotated(keyring: Keyring) -> tuple[Keyring, str]:
+    """The keyring after the next of three steps that replace its keys, and what has to be done after it.
 
     The first adds a generation, the second uses it, the third removes the one before. So no member ever encrypts with keys that another
-    member lacks, if the ring is copied to all members after each step.
+    member lacks, if the keyring is copied to all members after each step.
     """
-    newest = max(ring.secrets)
-    if len(ring.secrets) == 1:
-        added = {**ring.secrets, newest + 1: secrets.token_bytes(SECRET_BYTES)}
-        return msgspec.structs.replace(ring, secrets=added), f"generation {newest + 1} is added, and not used yet"
-    if ring.used != newest:
-        return msgspec.structs.replace(ring, used=newest), f"the members encrypt with generation {newest}; give each client a new key"
-    left = {newest: ring.secrets[newest]}
-    return msgspec.structs.replace(ring, secrets=left), f"generation {newest} is the only one; clients with older keys are rejected"
+    newest = max(keyring.secrets)
+    if len(keyring.secrets) == 1:
+        added = {**keyring.secrets, newest + 1: secrets.token_bytes(SECRET_BYTES)}
+        return msgspec.structs.replace(keyring, secrets=added), f"generation {newest + 1} is added, and not used yet"
+    if keyring.used != newest:
+        return msgspec.structs.replace(keyring, used=newest), f"the members encrypt with generation {newest}; give each client a new key"
+    left = {newest: keyring.secrets[newest]}
+    return msgspec.structs.replace(keyring, secrets=left), f"generation {newest} is the only one; clients with older keys are rejected"
 
 
-def with_name(ring: Keyring, name: str) -> Keyring:
-    """Return the ring with this name added to `made`."""
-    return ring if name in ring.made else msgspec.structs.replace(ring, made=(*ring.made, name))
+def with_name(keyring: Keyring, name: str) -> Keyring:
+    """Return the keyring with this name added to `made`."""
+    return keyring if name in keyring.made else msgspec.structs.replace(keyring, made=(*keyring.made, name))
 
 
-def revoked(ring: Keyring, name: str) -> Keyring:
-    """Return the ring with this client's name revoked. Raises ConfigurationError for a name that cannot be revoked."""
+def revoked(keyring: Keyring, name: str) -> Keyring:
+    """Return the keyring with this client's name revoked. Raises ConfigurationError for a name that cannot be revoked."""
     if name == OPERATOR:
         raise ConfigurationError(
             f"{name!r} stands for all holders of the keyring and cannot be revoked; replace the keys instead: stretto keys rotate"
         )
-    return ring if name in ring.revoked else msgspec.structs.replace(ring, revoked=(*ring.revoked, name))
+    return keyring if name in keyring.revoked else msgspec.structs.replace(keyring, revoked=(*keyring.revoked, name))

@@ -65,7 +65,7 @@ class Hostile:
     def request(self) -> Request:
         """A request of a session that does not exist, so that it is not executed, with any reply address.
 
-        (With a valid session number a stranger could use the session up. Replicas therefore do not belong on an untrusted network.)
+        (With a valid session number an unknown sender could use the session up. Replicas therefore do not belong on an untrusted network.)
         """
         client = self.rng.choice((self.own, self.own + 1, 1, 99, (1 << 48) - 1))
         session = self.rng.choice((1 << 40, -1, (1 << 63) - 1, self.rng.getrandbits(62) + (1 << 40)))

@@ -61,7 +61,7 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], completed_lookups=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
-    network_monitor, former = NetworkMonitor(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
+    network_monitor, former = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), inquiry=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
@@ -82,15 +82,15 @@ def client_encryption(config, keys):
 
 
 def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):
-    file, ring = tmp_path / "ring", new_keyring()
+    file, keyring = tmp_path / "ring", new_keyring()
     config = ClusterConfig((Member("127.0.0.1", 7000),), keys=str(file))
-    write_keys(file, ring)
+    write_keys(file, keyring)
     with holding_keys():
-        assert keys_of(config) == ring
+        assert keys_of(config) == keyring
         for spoil in (lambda: file.chmod(0o644), lambda: write_keys(file, new_keyring()), lambda: file.write_text(""), file.unlink):
             spoil()
-            assert keys_of(config) == ring
-        write_keys(file, newer := rotated(ring)[0])
+            assert keys_of(config) == keyring
+        write_keys(file, newer := rotated(keyring)[0])
         assert keys_of(config) == newer
         file.unlink()
     with pytest.raises(ConfigurationError):
@@ -98,13 +98,13 @@ def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path
 
 
 def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
-    rings = [new_keyring()]
+    keyrings = [new_keyring()]
     for _ in range(4):
-        rings.append(rotated(rings[-1])[0])
-    rings.append(revoked(rings[-1], "shop"))
+        keyrings.append(rotated(keyrings[-1])[0])
+    keyrings.append(revoked(keyrings[-1], "shop"))
     file = tmp_path / "keys"
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
-    for history in (rings, [client_key(ring, Role.WRITER, "shop") for ring in rings[:2]]):
+    for history in (keyrings, [client_key(keyring, Role.WRITER, "shop") for keyring in keyrings[:2]]):
         write_keys(file, history[0])
         with holding_keys():
             encryption = client_encryption(config, keys_of(config))
@@ -123,22 +123,22 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
 
 
 def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
-    ring = new_keyring()
-    added, added_elsewhere = rotated(ring)[0], rotated(ring)[0]
-    rings = [ring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(ring, "shop")]
-    assert len({each.fingerprint for each in rings}) == len(rings)
-    assert replace(ring, made=("shop",)).fingerprint == ring.fingerprint
+    keyring = new_keyring()
+    added, added_elsewhere = rotated(keyring)[0], rotated(keyring)[0]
+    keyrings = [keyring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(keyring, "shop")]
+    assert len({each.fingerprint for each in keyrings}) == len(keyrings)
+    assert replace(keyring, made=("shop",)).fingerprint == keyring.fingerprint
 
 
 def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkeypatch):
     """The side of an observer that answers reads and admin requests is such a member."""
     monkeypatch.setattr("stretto.runtime.host.network_monitor._AGAIN_NS", 10**7)
     monkeypatch.setattr("stretto.runtime.host.network_monitor._LOOKUPS_NS", 10**7)
-    write_keys(file := tmp_path / "ring", ring := new_keyring())
+    write_keys(file := tmp_path / "ring", keyring := new_keyring())
 
     async def scenario(hosting):
         hosting.replica(0)
-        for newer in (added := rotated(ring)[0], rotated(added)[0]):
+        for newer in (added := rotated(keyring)[0], rotated(added)[0]):
             write_keys(file, newer)
             await hosting.until(lambda newer=newer: hosting.hosts[0].metrics()["ring"] == newer.fingerprint, 20)
 
@@ -171,17 +171,17 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
 
 
 def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
-    write_keys(file := tmp_path / "ring", ring := new_keyring())
+    write_keys(file := tmp_path / "ring", keyring := new_keyring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
-    encryption, renewed = client_encryption(config, ring), file_reload.Renewed([file], file.read_text, Mock())
+    encryption, renewed = client_encryption(config, keyring), file_reload.Renewed([file], file.read_text, Mock())
     former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
-    write_keys(file, newer := rotated(ring)[0])
+    write_keys(file, newer := rotated(keyring)[0])
     monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
     with monkeypatch.context() as impatient:
         impatient.setattr(file_reload, "_PATIENCE_S", 0.01)
         for _ in range(5):
             encryption.read_again()
-            assert (encryption.keys, renewed.value) == (ring, former)
+            assert (encryption.keys, renewed.value) == (keyring, former)
     assert "does not respond" in encryption.problems[0]
     assert len(looks) <= 2
     answers.set()

@@ -96,8 +96,8 @@ def await_page(config, path, status, text):
 
 def test_the_real_parser_reads_all_metrics(cluster: LocalCluster) -> None:
     member = cluster.config.replicas[0]
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-        stranger.sendto(b"junk", (member.host, member.port))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
+        outsider.sendto(b"junk", (member.host, member.port))
     for name in ("round_trip_p99", "messages_ignored"):
         wait_for(lambda name=name: name in get(cluster.config, 0, "/metrics")[1], f"there is {name}")
     families = {family.name: family for family in text_string_to_metric_families(get(cluster.config, 0, "/metrics")[1])}
@@ -404,8 +404,8 @@ def test_a_real_prometheus_reads_the_replicas(cluster: LocalCluster, tmp_path: P
         connected = opened.enter_context(stretto.connect(config))
         watcher = opened.enter_context(Watcher(config, partial(connected.execute, b"")))
         dashboard = opened.enter_context(serving_dashboard(("127.0.0.1", 0), watcher.history))
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-            stranger.sendto(b"?", config.places[0])  # so that there is a message that is ignored
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
+            outsider.sendto(b"?", config.places[0])  # so that there is a message that is ignored
         (tmp_path / "prometheus.yml").write_text(settings.replace("dashboard:7300", f"127.0.0.1:{dashboard.port}"))
         log = opened.enter_context((tmp_path / "log").open("w"))
         process = subprocess.Popen([prometheus, *arguments], stdout=log, stderr=log)

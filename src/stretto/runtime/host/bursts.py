@@ -92,7 +92,7 @@ class Bursts:
         return list(zip(self._readable, [self.wire.on_multicast_readable, self.wire.turn][-len(self._readable) :], strict=True))
 
     @property
-    def is_deaf(self) -> bool:
+    def is_unreadable(self) -> bool:
         """Whether receiving keeps failing, so that the sockets must be reopened."""
         return self.wire.unreadable >= _UNREADABLE
 

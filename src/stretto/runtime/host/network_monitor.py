@@ -136,7 +136,7 @@ class NetworkMonitor:
             self._received_ns = self._received_ns + idle_ns if self._member is None else now_ns
         self._due_ns = now_ns + _INTERVAL_NS
         self._bursts.serve()
-        if self._bursts.is_deaf:
+        if self._bursts.is_unreadable:
             self._bursts.move(reopen_sockets(self._config, transport.sockets))
         is_wrong = bool(self._peers.unknown_senders) or wire.datagrams_dropped != self._refused or now_ns - self._received_ns > _SILENCE_NS
         self._refused = wire.datagrams_dropped

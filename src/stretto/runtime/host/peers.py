@@ -42,7 +42,7 @@ class Peers:
         """The endpoints of `other_replicas`."""
         self.unknown_senders: dict[Address, int] = {}
         """The unexpected endpoints that have used members' addresses since the last lookup."""
-        self._former_strangers: dict[Address, int] = {}  # the same for the interval before
+        self._previous_unknown_senders: dict[Address, int] = {}  # the same for the interval before
         self._failures = failures
 
     @property
@@ -61,7 +61,7 @@ class Peers:
         for member in range(len(previous.members)):
             self.endpoints.pop(member, None)
         self.others.clear()
-        self.unknown_senders, self._former_strangers = {}, {}
+        self.unknown_senders, self._previous_unknown_senders = {}, {}
 
     def move(self, node: Address, endpoint: int) -> None:
         """Record a node's endpoint, and log the change if it is a member that had another."""
@@ -105,14 +105,14 @@ class Peers:
     def warn_of_unknown_senders(self) -> None:
         """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
         for address, source in self.unknown_senders.items():
-            if self._former_strangers.get(address) == source != self.endpoints[address]:
+            if self._previous_unknown_senders.get(address) == source != self.endpoints[address]:
                 member, place = self.config.name_of(address), text_of(self.endpoints[address])
                 self._failures.warn(
                     f"stranger {address}",
                     f"ignoring {text_of(source)}, which claims to be {member}: the configuration has that member at {place}. Either its"
                     " host is out of date here, or another cluster has the same name and multicast group",
                 )
-        self._former_strangers, self.unknown_senders = self.unknown_senders, {}
+        self._previous_unknown_senders, self.unknown_senders = self.unknown_senders, {}
 
     def metrics(self) -> dict[str, Any]:
         """The endpoints of the other replicas."""

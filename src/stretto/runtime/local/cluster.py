@@ -79,7 +79,7 @@ def loopback_config(
     """A configuration for this many replicas and sequencers on this machine, on ports that are free now. `http`: each answers over
     HTTP at the next port.
 
-    It has keys if the environment variable STRETTO_KEYS names a ring.
+    It has keys if the environment variable STRETTO_KEYS names a keyring.
 
     Raises ConfigurationError if the values are invalid.
     """

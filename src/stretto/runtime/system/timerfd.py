@@ -27,15 +27,15 @@ class _TimerSetting(ctypes.Structure):
 
 
 class Alarm:
-    """Calls `rings` in the loop once, at the time that was set. Python's `os` has these timers (timerfd) from version 3.13.
+    """Calls `on_expiry` in the loop once, at the time that was set. Python's `os` has these timers (timerfd) from version 3.13.
 
     Raises OSError if the system has no more timers.
     """
 
-    def __init__(self, loop: AbstractEventLoop, rings: Callable[[], None]) -> None:
+    def __init__(self, loop: AbstractEventLoop, on_expiry: Callable[[], None]) -> None:
         self._setting = _TimerSetting()
         self._loop = loop
-        self._rings = rings
+        self._on_expiry = on_expiry
         self._fd: int = _libc.timerfd_create(CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
         if self._fd < 0:
             raise OSError(ctypes.get_errno(), "timerfd_create")
@@ -78,4 +78,4 @@ class Alarm:
             return  # it was set again before this event was handled
         except OSError:
             pass  # better too early than never
-        self._rings()
+        self._on_expiry()
