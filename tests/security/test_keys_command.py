@@ -51,10 +51,10 @@ def cut(file: str) -> None:
     Path(file).write_bytes(Path(file).read_bytes()[:-20])
 
 
-def edit(former: str, new: str) -> None:
+def edit(previous: str, new: str) -> None:
     text = Path("cluster.keys").read_text()
-    assert former in text
-    Path("cluster.keys").write_text(text.replace(former, new))
+    assert previous in text
+    Path("cluster.keys").write_text(text.replace(previous, new))
 
 
 MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {

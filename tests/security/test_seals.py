@@ -511,16 +511,16 @@ def test_a_replica_never_hears_another_life_from_another_place(wire):
 
 
 def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wire):
-    member, former = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1)
-    former.say(0, b"here")
+    member, previous = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1)
+    previous.say(0, b"here")
     new = wire.member(1, place=201)
     del wire.processes[101]
     knock(wire, new, 0, seconds=2.5)
     assert member.endpoints[1] == 101
     knock(wire, new, 0, seconds=2)
     assert member.endpoints[1] == 201
-    wire.processes[101] = former  # it was only cut off
-    former.say(0, b"back")
+    wire.processes[101] = previous  # it was only cut off
+    previous.say(0, b"back")
     assert member.heard[-1] == (101, b"back")
 
 

@@ -66,7 +66,7 @@ _COOKIE_BYTES = 16
 _MAX_CLIENTS = 16_384
 """Fewer than without keys: the ciphers of each client take several kilobytes, also after it has left."""
 _COOKIE_NS = 2_000_000_000
-"""The least time for which a cookie is valid, in nanoseconds. It is valid for at most twice as long."""
+"""The minimum time for which a cookie is valid, in nanoseconds. It is valid for at most twice as long."""
 _PERIOD_NS = 100_000_000
 _MAX_REPLIES = 200
 """The approximate limit on replies to unknown senders in one `_PERIOD_NS`."""
@@ -429,9 +429,9 @@ class SecureChannels:
     def _drop_unknown_senders(self) -> None:
         """Drop processes that turned out to have another cluster ID. Their members are expected at the listed endpoints again."""
         for member in self.places.drop_unknown_senders():
-            former = self._peers.pop(self._member_ids.pop(member, b""), None)
-            if former is not None:
-                former.retire()
+            previous = self._peers.pop(self._member_ids.pop(member, b""), None)
+            if previous is not None:
+                previous.retire()
                 self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
             if (listed := self.places.listed(member)) is not None:
                 self._owner.place(member, listed)
@@ -466,19 +466,19 @@ class SecureChannels:
         self._owner.place(node, endpoint)
 
     def _replace_member(self, node: Address, process: bytes, endpoint: int) -> None:
-        """Record that a member runs in another process now, and stop accepting the former process."""
-        former = self._peers.pop(self._member_ids.get(node, b""), None)
+        """Record that a member runs in another process now, and stop accepting the previous process."""
+        previous = self._peers.pop(self._member_ids.get(node, b""), None)
         self._member_ids[node] = process
-        if former is not None:
-            former.retire()
+        if previous is not None:
+            previous.retire()
             self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
         is_expected = node in self._succeeded
         self._succeeded.discard(node)
-        if former is not None and former.place != endpoint and not is_expected:
-            self._owner.warn_of(former.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
+        if previous is not None and previous.place != endpoint and not is_expected:
+            self._owner.warn_of(previous.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
 
     def _evict(self, node: Address) -> None:
-        """Forget this client's former process; or the oldest client, if there are too many. A forgotten client is challenged again."""
+        """Forget this client's previous process; or the oldest client, if there are too many. A forgotten client is challenged again."""
         if node not in self._clients:
             if len(self._clients) < _MAX_CLIENTS:
                 return

@@ -116,8 +116,8 @@ class MemberTable:
         """The cluster ID; empty if it is unknown, or if the members' reports are tied."""
         if self.own_cluster_id or not self._named:
             return self.own_cluster_id or self._previous_cluster_id
-        (most, count), *others = Counter(self._named.values()).most_common(2)
-        return b"" if others and others[0][1] == count else most
+        (commonest, count), *others = Counter(self._named.values()).most_common(2)
+        return b"" if others and others[0][1] == count else commonest
 
     def follow(self, epoch: int) -> None:
         """Forget all holders after a change of members, which renumbers them. The cluster ID stays."""

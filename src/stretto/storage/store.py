@@ -77,8 +77,8 @@ def _unknown(files: ReadableFiles, file: File, frame: Frame, error: Exception) -
 def rewrite(files: Files, codec: Codec, identity: Identity, contents: Sequence[File], records: Sequence[Message]) -> None:
     """Replace the directory's `contents` by `records`, owned by `identity`. Raises StorageFailure.
 
-    The new files appear when all is written, and the former ones are removed then. If that is interrupted, the directory holds the former
-    records or the new ones. (With an empty segment after the former ones, if it ends between two renames.)
+    The new files appear when all is written, and the previous ones are removed then. If that is interrupted, the directory holds the
+    previous records or the new ones. (With an empty segment after the previous ones, if it ends between two renames.)
     """
     last = contents[-1]
     generation = last.header.generation + 1
@@ -136,7 +136,7 @@ class Store:
     """The records of one replica in a directory.
 
     Parameters: `files`, which the store owns from now on; `identity`, the owner of the records; `record_types`, their types;
-    `former_cluster`, what an earlier version wrote as the owner's `cluster`. `records` holds what earlier incarnations persisted, oldest
+    `previous_cluster`, what an earlier version wrote as the owner's `cluster`. `records` holds what earlier incarnations persisted, oldest
     first. Set it to an empty list after use to free the memory.
 
     Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoSpace if the disk has no space for
@@ -144,11 +144,11 @@ class Store:
     """
 
     def __init__(
-        self, files: Files, identity: Identity, record_types: Sequence[type[Message]], former_cluster: bytes | None = None
+        self, files: Files, identity: Identity, record_types: Sequence[type[Message]], previous_cluster: bytes | None = None
     ) -> None:
         self._files = files
         self._identity = identity
-        self._clusters = (identity.cluster, former_cluster)
+        self._clusters = (identity.cluster, previous_cluster)
         self._codec = Codec(record_types)
         self._burst: list[Message] = []
         self._compacted: tuple[list[Message], int] | None = None  # the next checkpoint, and how much of the burst it stands for

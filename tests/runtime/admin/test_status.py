@@ -114,10 +114,10 @@ def test_warnings(changes: list[dict[str, Any] | None], expected: list[str]) -> 
 
 def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
     """As after a backup was restored: the members answer requests, and ignore calls."""
-    former = msgspec.structs.replace(CONFIG, epoch=Epoch(2, "11265e76ccc96f79"))
-    (warning,) = warnings(former, members({}, {"epoch": 0}, {"epoch": 1}))
+    previous = msgspec.structs.replace(CONFIG, epoch=Epoch(2, "11265e76ccc96f79"))
+    (warning,) = warnings(previous, members({}, {"epoch": 0}, {"epoch": 1}))
     assert "re-created from another file" in warning
-    assert warnings(former, members({"epoch": 2}, {"epoch": 1}, {"epoch": 2})) == [
+    assert warnings(previous, members({"epoch": 2}, {"epoch": 1}, {"epoch": 2})) == [
         "replica 1 has not learned of the last change of members, and lacks the calls since"
     ]
 

@@ -90,9 +90,9 @@ def test_data_stays_usable_when_replicas_get_other_addresses(tmp_path: Path) -> 
     config = local_config(3)
     moved = msgspec.structs.replace(config, replicas=tuple(Member("localhost", member.port) for member in config.replicas))
     files = DirectoryFiles(tmp_path)
-    former = Store(files, Identity(config.former_data_digest(), 0, DEFINITION.data_name), (Note,))
-    former.append(Note(1))
-    former.sync()
+    previous = Store(files, Identity(config.former_data_digest(), 0, DEFINITION.data_name), (Note,))
+    previous.append(Note(1))
+    previous.sync()
     files.close()
     with pytest.raises(ConfigurationError, match="by an earlier version with other addresses"):
         Disk(tmp_path, DEFINITION, moved, 0)

@@ -15,9 +15,9 @@ def members(epoch, *places):
 
 
 def test_its_process_asks_the_members_at_their_edited_addresses():
-    former, edited, own = CONFIG.places
+    previous, edited, own = CONFIG.places
     config = CONFIG.with_members(members(1, edited))
-    assert present_config(config, own, LastEpoch(members(1, former), 1, place=own), None).places == (edited,)
+    assert present_config(config, own, LastEpoch(members(1, previous), 1, place=own), None).places == (edited,)
 
 
 def test_a_majority_that_has_joined_again_elsewhere_is_not_started_on_it(tmp_path):

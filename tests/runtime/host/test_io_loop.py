@@ -38,10 +38,10 @@ COUNTERS = ("begun", "bursts", *(f"{unit}_{what}" for unit in ("datagrams", "mes
 class Rig:
     """A host whose datagrams come from the test and stay here. Its loop does not run, so it does only what the test asks for."""
 
-    def __init__(self, loop, config, types, member, most_messages):
+    def __init__(self, loop, config, types, member, max_messages):
         self.sent, self.streamed, self.failures = [], [], []
         sockets = open_client_sockets(config) if member is None else open_member_sockets(config, member)
-        options = {"failed": self.failures.append, "max_messages_per_datagram": most_messages, "send": self._pass_on}
+        options = {"failed": self.failures.append, "max_messages_per_datagram": max_messages, "send": self._pass_on}
         self.host = NodeHost(loop, config, types, sockets, member=member, report=lambda event, details: None, **options)
         self.host.transport.streams.send = lambda endpoint, message, frame: self.streamed.append((endpoint, message))
         self.wire, self.node = self.host.wire, Recorder(self.host)
@@ -71,12 +71,12 @@ class Rig:
 
 
 @contextmanager
-def rigged(kind, config, types=(Note,), member=0, most_messages=None):
+def rigged(kind, config, types=(Note,), member=0, max_messages=None):
     loop = asyncio.new_event_loop()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bursts, "Wire", kind)
         patch.setattr("stretto.runtime.host.transport.random_client_address", lambda: CLIENT + 9)
-        rig = Rig(loop, config, types, member, most_messages)
+        rig = Rig(loop, config, types, member, max_messages)
     try:
         yield rig
     finally:
@@ -122,8 +122,8 @@ def test_bad_datagrams_are_heard_and_refused_alike():
     assert len(rig.host.transport.refused) >= 5
 
 
-@pytest.mark.parametrize(("member", "multicast", "most_messages"), [(0, False, None), (0, True, 3), (None, False, 1), (None, True, None)])
-def test_the_same_bytes_leave(member, multicast, most_messages):
+@pytest.mark.parametrize(("member", "multicast", "max_messages"), [(0, False, None), (0, True, 3), (None, False, 1), (None, True, None)])
+def test_the_same_bytes_leave(member, multicast, max_messages):
     """For the node itself, for many clients, for nodes without an endpoint, and of all sizes around that of a datagram."""
     config = local_config(3, multicast=multicast)
 
@@ -142,7 +142,7 @@ def test_the_same_bytes_leave(member, multicast, most_messages):
         rig.turn()
         return rig.sent
 
-    rig = both(scenario, config, member=member, most_messages=most_messages)
+    rig = both(scenario, config, member=member, max_messages=max_messages)
     assert max(len(frame) for _, frame in rig.sent) == 300
     assert rig.streamed
     assert rig.wire.messages_dropped

@@ -271,6 +271,6 @@ def test_a_neighbour_in_the_group_does_not_become_a_member_whose_name_is_gone(ho
 
 
 def test_members_that_stay_are_found_without_a_lookup_after_a_change(monkeypatch):
-    former = names_of(monkeypatch, lambda name: ["192.0.2.1"], "stays")
-    names = Names(ClusterConfig((Member("new", 1), Member("stays", 1))), former=former)
-    assert names.known() == {1: former.known()[0]}
+    previous = names_of(monkeypatch, lambda name: ["192.0.2.1"], "stays")
+    names = Names(ClusterConfig((Member("new", 1), Member("stays", 1))), previous=previous)
+    assert names.known() == {1: previous.known()[0]}

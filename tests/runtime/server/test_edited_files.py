@@ -61,14 +61,14 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], completed_lookups=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
-    network_monitor, former = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), inquiry=Mock()), known[1]
+    network_monitor, previous = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), inquiry=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
-        network_monitor.probing.on_frame(former, answer)
+        network_monitor.probing.on_frame(previous, answer)
         now_ns += 10**9
         network_monitor.run()
-        assert peers.endpoints[1] == former
+        assert peers.endpoints[1] == previous
     if then == "falls silent":
         now_ns += 10**10
     else:
@@ -174,19 +174,19 @@ def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch)
     write_keys(file := tmp_path / "ring", keyring := new_keyring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
     encryption, renewed = client_encryption(config, keyring), file_reload.Renewed([file], file.read_text, Mock())
-    former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
+    previous, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
     write_keys(file, newer := rotated(keyring)[0])
     monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
     with monkeypatch.context() as impatient:
         impatient.setattr(file_reload, "_PATIENCE_S", 0.01)
         for _ in range(5):
             encryption.read_again()
-            assert (encryption.keys, renewed.value) == (keyring, former)
+            assert (encryption.keys, renewed.value) == (keyring, previous)
     assert "does not respond" in encryption.problems[0]
     assert len(looks) <= 2
     answers.set()
     wait_for(lambda: encryption.read_again() or (encryption.keys, encryption.problems) == (newer, []), "the new keys count")
-    wait_for(lambda: renewed.value != former, "the new text counts")
+    wait_for(lambda: renewed.value != previous, "the new text counts")
 
 
 def test_a_client_with_short_calls_and_long_pauses_asks_for_the_members(monkeypatch):

@@ -245,7 +245,7 @@ def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
     config = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore")
     [port] = free_ports("127.0.0.1", 1)
     config = msgspec.structs.replace(config, http=Http(f"127.0.0.1:{port}", certificate=keys[0], key=keys[1]))
-    first, second, trust, former_key = (
+    first, second, trust, previous_key = (
         Mock(address=0),
         Mock(address=0),
         ssl.create_default_context(cafile=keys[0]),
@@ -254,7 +254,7 @@ def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
     with closing(HttpEndpoints(config, config.replicas[0].port)) as pages:
         with pages.showing(first, config):
             renew()
-            Path(keys[1]).write_text(former_key)
+            Path(keys[1]).write_text(previous_key)
         with pages.showing(second, config), urlopen(f"https://127.0.0.1:{port}/livez", context=trust, timeout=60) as answer:
             assert answer.status == 200
     (problem,) = second.network_monitor.other_problems

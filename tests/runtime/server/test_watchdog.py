@@ -33,9 +33,9 @@ def test_alarms_leave_the_node_time_when_system_calls_are_slower_than_they_come(
 
     watchdog = Watchdog(SimpleNamespace(address=0, node=None), config, lambda event, details: None)
     monkeypatch.setattr(signal, "setitimer", slow_setitimer)
-    former = signal.signal(signal.SIGALRM, watchdog._on_alarm)
+    previous = signal.signal(signal.SIGALRM, watchdog._on_alarm)
     try:
         signal.raise_signal(signal.SIGALRM)
     finally:
-        signal.signal(signal.SIGALRM, former)
+        signal.signal(signal.SIGALRM, previous)
     assert 1 < len(asked) < 10

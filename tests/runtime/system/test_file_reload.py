@@ -53,13 +53,13 @@ def test_the_next_connection_uses_a_renewed_certificate(keys, request):
         for number in range(3):
             shown.append(ssl.get_server_certificate(listener.getsockname()).strip())
             if number == 0:
-                former = certificate.read_text(), key.read_text()
+                previous = certificate.read_text(), key.read_text()
                 request.getfixturevalue("renew")()
-                assert former != (certificate.read_text(), key.read_text())
+                assert previous != (certificate.read_text(), key.read_text())
             elif number == 1:
                 key.write_text("half written")
         thread.join()
-    assert shown[0] == former[0].strip()
+    assert shown[0] == previous[0].strip()
     assert shown[1] == shown[2] == certificate.read_text().strip()
 
 

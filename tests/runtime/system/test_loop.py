@@ -138,7 +138,7 @@ def test_a_signal_during_a_turn_in_c_is_handled_before_the_next_wait(pair):
     """No Python runs between the signal and the wait, so nothing else would call its handler."""
     here, there = pair
     loop, order = DatagramLoop(), []
-    former = signal.signal(signal.SIGUSR1, lambda number, frame: loop.stop())
+    previous = signal.signal(signal.SIGUSR1, lambda number, frame: loop.stop())
     try:
         steps = map(operator.call, [partial(here.recv, 1), partial(ctypes.CDLL(None)["raise"], int(signal.SIGUSR1))])
         loop.serve(here, partial(list, steps))
@@ -146,7 +146,7 @@ def test_a_signal_during_a_turn_in_c_is_handled_before_the_next_wait(pair):
         there.send(b"x")
         run(loop)
     finally:
-        signal.signal(signal.SIGUSR1, former)
+        signal.signal(signal.SIGUSR1, previous)
     assert order == []
 
 

@@ -102,7 +102,7 @@ class Exposition:
 
     def __init__(self) -> None:
         self._first: dict[str, int] = {}
-        self._most: dict[str, int] = {}
+        self._highest: dict[str, int] = {}
 
     def text(self, metrics: dict[str, Any], found: Sequence[Warned] = ()) -> str:
         """These metrics in the text format, version 0.0.4, with how many warnings there are of each kind."""
@@ -114,12 +114,12 @@ class Exposition:
         if status.in_service and status.operations is not None:
             self._count("operations", status.operations)
             self._count("appended", status.last_position + (status.rolled_back_operations or 0))
-        values |= {name: self._most[name] - first for name, first in self._first.items()}
+        values |= {name: self._highest[name] - first for name, first in self._first.items()}
         return "".join(line for metric in METRICS for line in _lines(metric, values))
 
     def _count(self, name: str, value: int) -> None:
         self._first.setdefault(name, value)
-        self._most[name] = max(value, self._most.get(name, 0))
+        self._highest[name] = max(value, self._highest.get(name, 0))
 
 
 def _lines(metric: Metric, values: dict[str, Any]) -> Iterator[str]:

@@ -149,7 +149,7 @@ class Ballast:
 
         The limit falls geometrically, so that much of the reserve remains for deletions after writes of any size have been refused.
         """
-        former = self.is_full, self.room_bytes
+        previous = self.is_full, self.room_bytes
         part = self._left / self._reserve if self._reserve else 1.0
         self.is_full |= part < 1
         if part >= (_SCARCE if self.room_bytes is None else 1):
@@ -159,9 +159,9 @@ class Ballast:
         else:
             height = min(1.0, (part - _LAST) / (_SCARCE - _LAST))
             self.room_bytes = int(_SMALLEST_BYTES * (self._reserve * _LARGEST / _SMALLEST_BYTES) ** height)
-        if self.room_bytes is None and former[1] is not None:
+        if self.room_bytes is None and previous[1] is not None:
             self._log.warning("the disk has free space: accepting all requests again", extra={"details": self._details()})
-        elif self.is_full != former[0] or _advice(self.room_bytes) != _advice(former[1]):
+        elif self.is_full != previous[0] or _advice(self.room_bytes) != _advice(previous[1]):
             self._log.warning(f"the disk is full: {_advice(self.room_bytes)}", extra={"details": self._details()})
 
     def free_bytes(self) -> int:
@@ -205,12 +205,12 @@ class Ballast:
         """
         with self._changing:
             self._looks, self._is_short = 0, True
-            least = int(self._reserve * _LAST / 2) if spare else 0
-            if self._size > least:
-                former = self._size
-                self._shrink(max(least, former - max(wanted, self._copy // _CHUNKS if spare else self._reserve // _CHUNKS)))
+            min_bytes = int(self._reserve * _LAST / 2) if spare else 0
+            if self._size > min_bytes:
+                previous = self._size
+                self._shrink(max(min_bytes, previous - max(wanted, self._copy // _CHUNKS if spare else self._reserve // _CHUNKS)))
                 if spare:
-                    self._copy = max(0, self._copy - (former - self._size))
+                    self._copy = max(0, self._copy - (previous - self._size))
                 return self._judge()
             if spare:
                 raise NoSpace(f"{self._directory}: no space is left on the disk")

@@ -20,7 +20,7 @@ EPOCH = "epoch"
 _CHECKSUM = b',"crc32":'
 """The last key of the file. Its value covers all bytes before it. Earlier releases neither write nor read it."""
 _MAX_FIRST_MEMBERS = 255
-"""The most members with which a cluster may have begun."""
+"""The maximum number of members with which a cluster may have begun."""
 
 
 class LastEpoch(msgspec.Struct, frozen=True):

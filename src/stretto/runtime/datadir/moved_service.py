@@ -25,13 +25,13 @@ def refuse_moved_service(config: ClusterConfig, data: Path, known: LastEpoch | N
         digest = identity.cluster
     else:
         return
-    former = next((path for path in _candidates(config.service, data) if _has_digest(config, path, digest)), config.service)
-    if former in names_of(config.service):
+    previous = next((path for path in _candidates(config.service, data) if _has_digest(config, path, digest)), config.service)
+    if previous in names_of(config.service):
         return
-    (old_module, _, old_class), (module, _, name) = former.partition(":"), config.service.partition(":")
+    (old_module, _, old_class), (module, _, name) = previous.partition(":"), config.service.partition(":")
     line = f"from {module} import {name}" + ("" if name == old_class else f" as {old_class}")
     raise ConfigurationError(
-        f'holds data of the service {former}, not of {config.service}. If the class has moved, keep service = "{former}" in the'
+        f'holds data of the service {previous}, not of {config.service}. If the class has moved, keep service = "{previous}" in the'
         f" configuration, and put this line into the module {old_module}: {f'{old_class} = {name}' if module == old_module else line}",
         file=data,
     )

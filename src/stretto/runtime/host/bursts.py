@@ -27,11 +27,14 @@ from stretto.storage.files import NoSpace
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
-"""The most bytes that one call receives, though always space for eight datagrams. The limit matters because a batch is handled whole."""
+"""The maximum number of bytes that one call receives, though always space for eight datagrams.
+
+The limit matters because a batch is handled whole.
+"""
 _UNREADABLE = 20
 """The number of consecutive failed receives after which the sockets are reopened."""
 _MAX_MESSAGES = 0xFFFF
-"""The most messages that a frame can count."""
+"""The maximum number of messages that a frame can count."""
 _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
 
@@ -121,7 +124,7 @@ class Bursts:
         self._transport.close()
 
     def move(self, sockets: NodeSockets) -> None:
-        """Switch to other sockets; the former ones are closed. The node keeps its address. Must not be called during a burst."""
+        """Switch to other sockets; the previous ones are closed. The node keeps its address. Must not be called during a burst."""
         self._leave_sockets()
         self._use(sockets)
         self._transport.reopen(sockets)

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from stretto.runtime.host.encryption import Encryption
 
 MAX_BURST_MESSAGES = 1_024
-"""The most messages, or datagrams, that a burst takes from one socket. The turn ends after as many messages from all sockets."""
+"""The maximum number of messages, or datagrams, that a burst takes from one socket.
+
+The turn ends after as many messages from all sockets.
+"""
 _BURSTS_A_TURN = 8
 
 Receive = Callable[[], list[Datagram]]
@@ -83,7 +86,7 @@ class PlainWire:
     receivers: tuple[Receive, ...]
     """One for each socket; that of the multicast group comes first."""
     datagrams_a_call: int
-    """The most datagrams that a receiver returns."""
+    """The maximum number of datagrams that a receiver returns."""
 
     def __init__(
         self,

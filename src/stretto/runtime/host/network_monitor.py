@@ -7,7 +7,7 @@
   stays its name, and the members learn its new endpoint.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
-- The members have changed, so the former ones no longer reply; or a new cluster was bootstrapped at their addresses.
+- The members have changed, so the previous ones no longer reply; or a new cluster was bootstrapped at their addresses.
 
 The monitor has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an
 idle client does nothing. A member's monitor runs at least once a second, since its node may have no timers. It waits for nothing but one
@@ -45,10 +45,10 @@ _SILENCE_NS = 500 * _MS
 """The silence after which a node with running timers suspects a problem, in nanoseconds."""
 _AGAIN_NS = 1_000 * _MS
 """The time between two lookups while something is wrong, and between two checks of a member's own address, in nanoseconds."""
-_FORMER_NS = 3_000 * _MS
-"""The silence at a member's former endpoint after which other members use its new one, in nanoseconds."""
+_MOVE_SILENCE_NS = 3_000 * _MS
+"""The silence at a member's previous endpoint after which other members use its new one, in nanoseconds."""
 _MAX_ASKED = 16
-"""The most endpoints that may wait to be asked for the present members."""
+"""The maximum number of endpoints that may wait to be asked for the present members."""
 _PROBE_REPLY_NS = 2_000 * _MS
 """For how long a reply to a probe shows that a peer's datagrams arrive. A quiescent member probes about once a second."""
 _CLIENT_PROBES_NS = 2_000 * _MS
@@ -185,16 +185,16 @@ class NetworkMonitor:
     def _adopt_endpoints(self) -> None:
         """Adopt the new endpoints, except those of members that have not moved."""
         for address, endpoint in tuple(self._moves.items()):
-            former = self._peers.endpoints.get(address, endpoint)
-            if former == endpoint or not self._has_stayed(address, endpoint):
+            previous = self._peers.endpoints.get(address, endpoint)
+            if previous == endpoint or not self._has_stayed(address, endpoint):
                 self._peers.move(address, self._moves.pop(address))
 
     def _has_stayed(self, member: Address, new: int) -> bool:
-        """Whether a peer still answers at its former endpoint and does not send from the `new` one, as after an edit that it refused."""
+        """Whether a peer still answers at its previous endpoint and does not send from the `new` one, as after an edit that it refused."""
         replied_ns = self.probing.replied_ns.get(member)
         if self._member is None or replied_ns is None or self._peers.unknown_senders.get(member) == new:
             return False
-        return monotonic_ns() - replied_ns < _FORMER_NS
+        return monotonic_ns() - replied_ns < _MOVE_SILENCE_NS
 
     def _unknown_members(self) -> list[str]:
         names = self._transport.sockets.names
@@ -245,8 +245,8 @@ class NetworkMonitor:
                 self._log.info(text)
 
     def _narrow_paths(self) -> list[str]:
-        most = self._transport.most_datagram_bytes
-        members = [self._config.name_of(address) for address, path in self.probing.paths.items() if path.largest < most]
+        max_bytes = self._transport.max_datagram_bytes
+        members = [self._config.name_of(address) for address, path in self.probing.paths.items() if path.largest < max_bytes]
         limit = f"datagrams of more than {self._transport.largest_datagram} bytes"
         return [f"{limit} do not reach {', '.join(members)}; larger messages go over TCP"] if members else []
 

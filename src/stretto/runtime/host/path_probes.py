@@ -132,14 +132,14 @@ class Path:
     `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: that of encryption.
     """
 
-    __slots__ = ("_fewer", "_largest_reply", "_most", "_sizes", "largest")
+    __slots__ = ("_fewer", "_highest", "_largest_reply", "_sizes", "largest")
 
     def __init__(self, largest: int, overhead: int = 0) -> None:
         self.largest = largest
         self._sizes = (largest, *(size - overhead for size in _USUAL_SIZES if size - overhead < largest))
         self._largest_reply = 0  # the largest reply of this round
         self._fewer = 0  # consecutive rounds in which only probes smaller than `largest` came back
-        self._most = 0  # the largest reply in those rounds
+        self._highest = 0  # the largest reply in those rounds
 
     @property
     def is_in_doubt(self) -> bool:
@@ -149,13 +149,13 @@ class Path:
     def begin_round(self) -> tuple[int, ...]:
         """End a round of probes. Returns the sizes to try in the next one."""
         if self._largest_reply >= self.largest:
-            self._fewer = self._most = 0
+            self._fewer = self._highest = 0
         elif self._largest_reply:
             self._fewer += 1
-            self._most = max(self._most, self._largest_reply)
+            self._highest = max(self._highest, self._largest_reply)
             if self._fewer == _ROUNDS:
-                self.largest = self._most
-                self._fewer = self._most = 0
+                self.largest = self._highest
+                self._fewer = self._highest = 0
         self._largest_reply = 0
         as_expected = self.largest == self._sizes[0] and not self._fewer
         return (self._sizes[0], self._sizes[-1]) if as_expected else self._sizes

@@ -26,7 +26,7 @@ from stretto.security.layout import BY_STREAM, Why, is_for_stream, refusal_in, r
 _TCP_HEADER_IS_LONGER_BY = 12
 """The size of a TCP header minus that of a UDP header, in bytes."""
 _MAX_LIMITS = 1_024
-"""The most clients whose datagram limit is remembered."""
+"""The maximum number of clients whose datagram limit is remembered."""
 
 
 class Transport:
@@ -80,10 +80,10 @@ class Transport:
             self.encryption = Encryption(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
         self.overhead_bytes = 0 if self.encryption is None else self.encryption.overhead_bytes
         """The bytes that encryption adds to a frame."""
-        self.most_datagram_bytes = peers.config.limits.max_datagram_bytes - self.overhead_bytes
+        self.max_datagram_bytes = peers.config.limits.max_datagram_bytes - self.overhead_bytes
         """The largest datagram that the configuration allows, before encryption."""
         self.address = self._own_address()
-        self.framing = Framing(peers.config.digest(), self.address, message_types, self.most_datagram_bytes)
+        self.framing = Framing(peers.config.digest(), self.address, message_types, self.max_datagram_bytes)
         self.streams = self._open_streams()
         peers.place(sockets.names.known())
 
@@ -119,7 +119,7 @@ class Transport:
 
     def follow(self, config: ClusterConfig) -> None:
         """Exchange frames with the members of this configuration from now on."""
-        names = Names(config, former=self.sockets.names)
+        names = Names(config, previous=self.sockets.names)
         names.look_up()
         self.peers.follow(config)
         self.sockets.names = names
@@ -159,7 +159,7 @@ class Transport:
 
     def _limit_segments(self) -> None:
         size = self.largest_datagram
-        self.streams.limit_segments(size - _TCP_HEADER_IS_LONGER_BY if size < self.most_datagram_bytes else 0)
+        self.streams.limit_segments(size - _TCP_HEADER_IS_LONGER_BY if size < self.max_datagram_bytes else 0)
 
     def limit_datagrams(self, client: Address, size: int) -> None:
         """Send frames of more than `size` bytes to this client over a stream, while it keeps its endpoint."""
@@ -234,7 +234,7 @@ class Transport:
 
     def on_undecodable(self, source: int, data: bytes, reason: str) -> None:
         """Handle a datagram that `framing` has refused for this reason."""
-        if len(data) > self.most_datagram_bytes:
+        if len(data) > self.max_datagram_bytes:
             self.refuse("datagram larger than max_datagram_bytes")
         elif (why := refusal_in(data)) is not None:
             self.failures.warn("refused", f"the node at {text_of(source)} rejects this one: {why.text}")

@@ -310,17 +310,17 @@ class LocalCluster:
     def _replace(self, index: int) -> None:
         member, prefix = self.config.replicas[index], self._prefix(index)
         port = member.port ^ 1 if prefix else free_ports(member.host, 1)[0]  # a separate machine has no other programs
-        former, new = f"{member.host}:{member.port}", f"{member.host}:{port}"
+        previous, new = f"{member.host}:{member.port}", f"{member.host}:{port}"
         command = [sys.executable, "-m", "stretto"]
         with self._log(index) as log:
             line = [*prefix, *command, "replica", "--config", str(self.file), "--at", new, "--data", str(self.data[index])]
             line += ["--log", str(self.logs[index])]
             self.pid_files[index].start(line, log)
-        change = [*command, "member", "replace", former, new, "--config", str(self.file)]
+        change = [*command, "member", "replace", previous, new, "--config", str(self.file)]
         deadline = time.monotonic() + REPLACE_SECONDS
         while (done := subprocess.run(change, capture_output=True, text=True, check=False)).returncode:  # the new one is not ready
             if time.monotonic() > deadline:
-                raise ClusterFailure(f"{new} has not become a member in place of {former}: {done.stderr.strip()}")
+                raise ClusterFailure(f"{new} has not become a member in place of {previous}: {done.stderr.strip()}")
             time.sleep(PAUSE_SECONDS)
         self.config = load_config(self.file)
 

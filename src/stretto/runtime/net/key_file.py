@@ -16,7 +16,7 @@ _held: list[dict[str, Keys]] = []
 
 @contextmanager
 def holding_keys() -> Iterator[None]:
-    """While the context lasts, `keys_of` returns the former keys if a key file is missing, damaged, older or another owner's.
+    """While the context lasts, `keys_of` returns the previous keys if a key file is missing, damaged, older or another owner's.
 
     This is for long-running processes. Their HTTP endpoints and new connections then use the same keys as their nodes.
     """
@@ -55,13 +55,13 @@ def _as_used(config: ClusterConfig, keys: Keys) -> Keys:
     return keys if config.protocol != OBSERVER else apart(keys)
 
 
-def check_successor(file: Path, keys: Keys, former: Keys) -> None:
-    """Raise ConfigurationError if `keys` have another owner than `former`, or would undo a step of a rotation or a revocation."""
-    if (type(keys), keys.cluster, keys.role, keys.name) != (type(former), former.cluster, former.role, former.name):
-        raise ConfigurationError(f"has {keys!r} now, and this process is {former!r}; put the previous file back", file=file)
-    if _progress(keys) < _progress(former):
+def check_successor(file: Path, keys: Keys, previous: Keys) -> None:
+    """Raise ConfigurationError if `keys` have another owner than `previous`, or would undo a step of a rotation or a revocation."""
+    if (type(keys), keys.cluster, keys.role, keys.name) != (type(previous), previous.cluster, previous.role, previous.name):
+        raise ConfigurationError(f"has {keys!r} now, and this process is {previous!r}; put the previous file back", file=file)
+    if _progress(keys) < _progress(previous):
         raise ConfigurationError("is older than the keys of this process, which were rotated since; put the newest file back", file=file)
-    for name in former.revoked if isinstance(former, Keyring) else ():
+    for name in previous.revoked if isinstance(previous, Keyring) else ():
         if not keys.is_revoked(name):
             raise ConfigurationError(f"is older than the revocation of {name!r}; put the newest file back, or revoke it again", file=file)
 

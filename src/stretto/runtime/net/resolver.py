@@ -25,10 +25,10 @@ class Names:
     """The endpoints of all members of `config`. Those whose host is an IPv4 address are known at once.
 
     `file`: the configuration file. If it is given, hosts that are edited there are adopted, unless that would cut off the member `own`, in
-    whose process this runs. `former`: the names before a change of members. Its answers for members that stay still count.
+    whose process this runs. `previous`: the names before a change of members. Its answers for members that stay still count.
     """
 
-    def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0, former: Names | None = None) -> None:
+    def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0, previous: Names | None = None) -> None:
         self.completed_lookups = 0
         """How many lookups have ended."""
         self.refusals: list[str] = []
@@ -36,7 +36,7 @@ class Names:
         self._file = file
         self._own = own
         self._digest = config.digest()
-        found = {} if former is None else former._addresses
+        found = {} if previous is None else previous._addresses
         self._addresses: dict[str, str] = {member.host: found[member.host] for member in config.members if member.host in found}
         self._problems: dict[str, str] = {}
         self._running: set[str] = set()
@@ -116,17 +116,17 @@ class Names:
     def _objection(self, config: ClusterConfig) -> str:
         """Why these addresses look like a mistake; empty if they do not.
 
-        A member whose own address is wrong keeps all former ones. So either the members that adopt the edit or those that refuse it are a
+        A member whose own address is wrong keeps all previous ones. So either the members that adopt the edit or those that refuse it are a
         majority that stays in touch.
         """
         for address, member in enumerate(config.members):
             if member != self.members[address] and member in self.members:
                 return f"{config.name_of(address)} has the address of {config.name_of(self.members.index(member))}, and order matters"
-        own, former = config.members[self._own], self.members[self._own]
+        own, previous = config.members[self._own], self.members[self._own]
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
-                if own != former:
-                    trial.bind((own.host, 0 if own.port == former.port else own.port))
+                if own != previous:
+                    trial.bind((own.host, 0 if own.port == previous.port else own.port))
         except (OSError, TypeError) as error:  # the latter for a name that cannot be encoded
             return f"this member cannot listen at {own.host}:{own.port} ({getattr(error, 'strerror', None) or error})"
         return ""

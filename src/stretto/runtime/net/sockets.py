@@ -18,7 +18,7 @@ from stretto.runtime.net.resolver import Names
 _BUFFER_BYTES = 4 << 20
 """The size of the socket buffers that the kernel is asked for, in bytes."""
 _BACKLOG = 1_024
-"""The most connections that wait to be accepted. One large event makes all its subscribers connect at once."""
+"""The maximum number of connections that wait to be accepted. One large event makes all its subscribers connect at once."""
 _AGAIN_S = 1.0
 """The time between two checks whether the network is up, in seconds."""
 _IP_MULTICAST_ALL = 49  # Linux; the socket module has no name for it
@@ -119,7 +119,7 @@ def open_client_sockets(config: ClusterConfig, known: Names | None = None) -> No
 
     The members' names are looked up, but only one replica's has to be found. If one is `known`, nothing waits for the lookups.
     """
-    names = Names(config, former=known)
+    names = Names(config, previous=known)
     names.look_up()
     if known is None or names.known().keys().isdisjoint(range(config.n)):
         names.wait(range(config.n))

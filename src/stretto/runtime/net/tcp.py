@@ -36,7 +36,7 @@ from stretto.runtime.system.error_policy import Failures
 
 _PREFIX_BYTES = 12  # enough to tell whether a frame belongs to this cluster
 MAX_OPEN_CONNECTIONS = 2_048
-"""The most connections that peers may open. Beyond it, the connection that has been idle longest is closed."""
+"""The maximum number of connections that peers may open. Beyond it, the connection that has been idle longest is closed."""
 _MAX_PEERS = 2 * MAX_OPEN_CONNECTIONS
 """The number of send queues beyond which frames for a client without a connection are dropped."""
 _CONNECT_TIMEOUT_S = 0.25

@@ -74,7 +74,7 @@ def refuse_previous_address(config: ClusterConfig, host_port: HostPort, membersh
     for status in side_by_side(lambda other: status_or_silent(config, other, _PATIENCE_S), others):
         if index >= len(status.places) or status.membership != membership:
             continue
-        if not is_ipv4(host_port[0]) and status.places[index] == own:  # a name may resolve to a former address for a while
+        if not is_ipv4(host_port[0]) and status.places[index] == own:  # a name may resolve to a previous address for a while
             continue
         listed = status.listed_endpoints.get(str(index))
         if listed not in (None, text_of(member_endpoint(config, index))):
@@ -89,7 +89,7 @@ async def confirmed(config: ClusterConfig, host_port: HostPort, endpoint: str) -
     """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `host_port`.
 
     A process without data learns only so that it is that member, and not an outsider that somebody has written into one file. The members
-    may still send to the former address; they follow when this process sends as the member.
+    may still send to the previous address; they follow when this process sends as the member.
     """
     index = str(config.places.index(host_port))
     while True:

@@ -14,9 +14,9 @@ from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.host.node_host import NodeHost
 
 _MIN_S = 0.005
-"""The least time for which a leaving member keeps serving, in seconds: enough for the leader to stop waiting for it."""
+"""The minimum time for which a leaving member keeps serving, in seconds: enough for the leader to stop waiting for it."""
 _AFTER_LEADING_S = 0.02
-"""The time for which a former leader keeps serving, in seconds. It completes the majority while a follower still enters the new view."""
+"""The time for which a previous leader keeps serving, in seconds. It completes the majority while a follower still enters the new view."""
 
 
 class Leaving:

@@ -38,11 +38,11 @@ def ended_by_signals(end: Callable[[int], object]) -> Iterator[list[int]]:
         with suppress(RuntimeError):  # the loop has ended; an exception here would hit the node in the middle of its work
             end(number)
 
-    formerly = {number: signal.signal(number, handle) for number in (signal.SIGTERM, signal.SIGINT)}
+    previous = {number: signal.signal(number, handle) for number in (signal.SIGTERM, signal.SIGINT)}
     try:
         yield received
     finally:
-        for number, handler in formerly.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
 
 

@@ -71,12 +71,12 @@ class Watchdog:
         self._awake.set()
 
     def __enter__(self) -> Watchdog:
-        self._former_handler = signal.signal(signal.SIGALRM, self._on_alarm)
+        self._previous_handler = signal.signal(signal.SIGALRM, self._on_alarm)
         self._thread = threading.Thread(target=self._run, name="stretto watchdog", daemon=True)
         try:
             self._thread.start()
         except RuntimeError:
-            signal.signal(signal.SIGALRM, self._former_handler)
+            signal.signal(signal.SIGALRM, self._previous_handler)
             raise
         self._host.on_quiesce = self._on_rest
         return self
@@ -88,7 +88,7 @@ class Watchdog:
         self._thread.join()
         signal.signal(signal.SIGALRM, signal.SIG_IGN)  # or a last alarm could set another one
         _set_alarm(0)
-        signal.signal(signal.SIGALRM, self._former_handler)
+        signal.signal(signal.SIGALRM, self._previous_handler)
 
     def _on_rest(self, is_resting: bool) -> None:
         """Note that the node quiesces or wakes. A waking node may hold the GIL in a long operation at once, so the alarm is set here."""

@@ -40,8 +40,8 @@ class Marks:
 class Renewed(Generic[T]):
     """The value that `read()` makes of `files`, read again whenever one of the files changes. Any thread may use it.
 
-    If the changed files cannot be used, the former value stays and the log says why, as does the list `problems` meanwhile. An error of the
-    first `read` is raised.
+    If the changed files cannot be used, the previous value stays and the log says why, as does the list `problems` meanwhile. An error of
+    the first `read` is raised.
     """
 
     def __init__(self, files: Sequence[Path], read: Callable[[], T], log: logging.Logger, problems: list[str] | None = None) -> None:

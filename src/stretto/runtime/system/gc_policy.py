@@ -45,7 +45,7 @@ def collected_between_iterations(
 
     `then` is called between turns too.
     """
-    former, last = gc.get_threshold(), handled()
+    previous, last = gc.get_threshold(), handled()
 
     def collect() -> None:
         nonlocal last
@@ -63,4 +63,4 @@ def collected_between_iterations(
         yield
     finally:
         loop.between_iterations(None)
-        gc.set_threshold(*former)
+        gc.set_threshold(*previous)

@@ -25,7 +25,7 @@ from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.permissions import open_private
 
 _MAX_LINES = 10_000
-"""The most lines that may wait to be written. Further lines are dropped."""
+"""The maximum number of lines that may wait to be written. Further lines are dropped."""
 _PATIENCE_S = 1.0
 """The longest wait at exit for the last lines to be written, in seconds."""
 _WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENAMETOOLONG, errno.ELOOP)
@@ -123,12 +123,12 @@ class LogThread(logging.Handler):
         with suppress(FileNotFoundError):
             if _file_id(os.stat(self._file)) == ours:
                 return
-        former, self._descriptor = self._descriptor, _opened(self._file)
+        previous, self._descriptor = self._descriptor, _opened(self._file)
         for standard in _STANDARD:
             with suppress(OSError):  # it may be closed
                 if _file_id(os.fstat(standard)) == ours:
                     os.dup2(self._descriptor, standard)
-        os.close(former)
+        os.close(previous)
 
     def _write(self, line: str) -> None:
         left = memoryview(b"\n" * self._is_torn + f"{escape_controls(line)}\n".encode())

@@ -49,7 +49,7 @@ class PidFile:
             stderr=log,
             start_new_session=True,  # Ctrl-C in this terminal does not reach it
         )
-        _outliving[:] = [*(former for former in _outliving if former.poll() is None), process]
+        _outliving[:] = [*(previous for previous in _outliving if previous.poll() is None), process]
         assert process.stdin is not None
         with process.stdin as gate:
             self.write(process.pid)

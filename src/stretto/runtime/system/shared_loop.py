@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from stretto.runtime.system.loop import DatagramLoop, DatagramSelector, plain_serve
 
 _MAX_EVENTS = 32
-"""The most descriptors that one sleep returns; epoll returns the others next time."""
+"""The maximum number of descriptors that one sleep returns; epoll returns the others next time."""
 _BLOCKED_S = 0.05
 """How long the loop waits for its lock before it reports that it is blocked, in seconds."""
 

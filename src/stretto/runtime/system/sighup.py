@@ -14,9 +14,9 @@ from contextlib import contextmanager
 @contextmanager
 def surviving_hangups(reopen: Callable[[], object] = lambda: None) -> Iterator[None]:
     """Inside, SIGHUP only calls `reopen`, in a signal handler. So do SIGUSR1 and SIGUSR2, which scripts for other servers send."""
-    formerly = {number: signal.signal(number, lambda *_: reopen()) for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)}
+    previous = {number: signal.signal(number, lambda *_: reopen()) for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)}
     try:
         yield
     finally:
-        for number, handler in formerly.items():
+        for number, handler in previous.items():
             signal.signal(number, handler)
