@@ -1,4 +1,4 @@
-"""Situations in which no call completes, on real processes: status, HTTP endpoints, metrics and dashboard all say so, for the same reasons."""
+"""Outages on real processes: status, HTTP endpoints, metrics and dashboard all say so, for the same reasons."""
 
 from __future__ import annotations
 

@@ -248,7 +248,7 @@ def test_a_start_does_not_wait_for_the_room_that_its_torn_end_takes(small_disks,
 
 
 def test_a_ballast_is_taken_again_when_there_is_room(small_disks, monkeypatch):
-    monkeypatch.setattr("stretto.runtime.datadir.ballast._LOOKS", 2)
+    monkeypatch.setattr("stretto.runtime.datadir.ballast._CHECKS", 2)
     directory = small_disks("data", 20)
     files = DirectoryFiles(directory)
     ballast = files.ballast

@@ -241,7 +241,7 @@ def test_of_several_addresses_the_one_in_use_is_kept(monkeypatch: pytest.MonkeyP
 
 def test_only_a_name_that_is_needed_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     release = threading.Event()
-    monkeypatch.setattr(names_module, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(names_module, "LOOKUP_TIMEOUT_S", 0.01)
 
     def look_up(name: str) -> list[str]:
         if name == "slow":

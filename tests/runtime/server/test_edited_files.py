@@ -61,7 +61,7 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], completed_lookups=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
-    network_monitor, previous = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), inquiry=Mock()), known[1]
+    network_monitor, previous = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), discovery=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
@@ -178,7 +178,7 @@ def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch)
     write_keys(file, newer := rotated(keyring)[0])
     monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
     with monkeypatch.context() as impatient:
-        impatient.setattr(file_reload, "_PATIENCE_S", 0.01)
+        impatient.setattr(file_reload, "_TIMEOUT_S", 0.01)
         for _ in range(5):
             encryption.read_again()
             assert (encryption.keys, renewed.value) == (keyring, previous)

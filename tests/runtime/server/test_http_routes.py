@@ -83,7 +83,7 @@ def get(config: ClusterConfig, index: int, path: str) -> tuple[int, str]:
         return error.code, error.read().decode()
 
 
-def await_page(config, path, status, text):
+def await_response(config, path, status, text):
     """Wait until replica 0 sends a response with this status, which contains the text."""
 
     def has_it():
@@ -141,7 +141,7 @@ def test_a_replica_that_waits_for_others_is_not_ready(start_stretto: Callable[..
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap")
 
-    await_page(config, "/readyz", 503, "replica 0 is not ready: waits until all replicas have started\n")
+    await_response(config, "/readyz", 503, "replica 0 is not ready: waits until all replicas have started\n")
     assert "stretto_in_service 0\n" in get(config, 0, "/metrics")[1]
 
 
@@ -181,14 +181,14 @@ def test_a_replica_is_alive_while_it_waits_for_room_and_loads_its_state(start_st
     config = patient(loopback_config(1, "adaptive", "slow:Slow", durability="disk", http=True))
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap", "--data", str(tmp_path / "data"))
-    await_page(config, "/readyz", 503, "the last warning in its log: the disk is full: waiting for free space")
+    await_response(config, "/readyz", 503, "the last warning in its log: the disk is full: waiting for free space")
     assert get(config, 0, "/livez") == (200, "alive\n")
     (tmp_path / "after disk").touch()
     wait_for((tmp_path / "in state").exists, "it loads its state")
     assert get(config, 0, "/livez") == (200, "alive\n")
     assert get(config, 0, "/readyz") == (503, "not ready: the process is starting and loading its data\n")
     (tmp_path / "after state").touch()
-    await_page(config, "/readyz", 200, "ready")
+    await_response(config, "/readyz", 200, "ready")
 
 
 WITHOUT_THREADS = """
@@ -310,7 +310,7 @@ def test_a_member_that_observes_because_its_address_is_spelled_differently_is_no
     command = [sys.executable, "-m", "stretto", "replica", "--config", "cluster.toml", "--at", f"localhost:{config.replicas[0].port}"]
     with subprocess.Popen(command, cwd=tmp_path) as process:
         try:
-            await_page(config, "/readyz", 503, "--at spells")
+            await_response(config, "/readyz", 503, "--at spells")
         finally:
             process.kill()
 

@@ -28,7 +28,7 @@ def thaw() -> None:
 
 
 def play(turns: int, turn: Callable[[], None], handled: Callable[[], int] = lambda: 0) -> None:
-    """Run this many turns in a loop that collects between them."""
+    """Run this many iterations in a loop that collects between them."""
 
     async def run() -> None:
         loop = runner.get_loop()

@@ -41,7 +41,7 @@ _LARGEST = 1 / 16
 _SMALLEST_BYTES = 128
 """The limit on a request's size just before all requests are refused, in bytes. Most requests that delete are smaller."""
 _GROWTH = 8
-"""The limit on the log's growth before a checkpoint is due: the remaining space divided by this. A checkpoint may be a few times as large as
+"""The limit on the log's growth before a checkpoint is due: the free space divided by this. A checkpoint may be a few times as large as
 the log that it replaces, and its copy must still fit.
 """
 _CHUNKS = 64
@@ -52,7 +52,7 @@ _AGAIN_S = 1.0
 """The time until a write that found no free space is tried again, in seconds."""
 _NAP_S = 0.02
 """The longest time, in seconds, until a wait for free space notices that the process should exit."""
-_LOOKS = 60
+_CHECKS = 60
 """The number of consecutive checks, one a second, that must find twice the reserve free before the disk no longer counts as full."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -81,7 +81,7 @@ class Ballast:
         self._copy = 0  # the space that a copy of the data needs, less what the running compaction has got
         self._grown = 0  # by how much the data has grown since the last compaction
         self._size = self._size_on_disk()
-        self._looks = 0
+        self._checks = 0
         self._is_short = False  # whether the disk had too little space at the last attempt
         self.waits = self._ends = False
         self._changing = Lock()
@@ -125,9 +125,9 @@ class Ballast:
         """Refill the ballast from newly freed space. To be called once a second while space is scarce and no compaction runs."""
         with self._changing:
             self._refill()
-            self._looks = self._looks + 1 if self.room_bytes is None and self.free_bytes() >= 2 * self._reserve else 0
-            if self.is_full and self._looks >= _LOOKS:
-                self.is_full, self._looks = False, 0
+            self._checks = self._checks + 1 if self.room_bytes is None and self.free_bytes() >= 2 * self._reserve else 0
+            if self.is_full and self._checks >= _CHECKS:
+                self.is_full, self._checks = False, 0
                 self._log.info("the disk is not full any more", extra={"details": self._details()})
 
     def _refill(self) -> None:
@@ -204,7 +204,7 @@ class Ballast:
         of the reserve.
         """
         with self._changing:
-            self._looks, self._is_short = 0, True
+            self._checks, self._is_short = 0, True
             min_bytes = int(self._reserve * _LAST / 2) if spare else 0
             if self._size > min_bytes:
                 previous = self._size
@@ -252,7 +252,7 @@ class Ballast:
         if not self.is_full:
             return None
         limits = {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes}
-        return {**limits, "lacks_inodes": self._lacks_inodes(), "has_room": self._looks > 0}
+        return {**limits, "lacks_inodes": self._lacks_inodes(), "has_room": self._checks > 0}
 
     def _lacks_inodes(self) -> bool:
         """Whether the file system has a limit on its files, and has reached it."""

@@ -78,8 +78,8 @@ class Disk:
         self.place = str(data)
         self.files = DirectoryFiles(data)
         self.ballast = self.files.ballast
-        self._look: asyncio.TimerHandle | None = None
-        self._files_look: asyncio.TimerHandle | None = None
+        self._space_timer: asyncio.TimerHandle | None = None
+        self._files_timer: asyncio.TimerHandle | None = None
         self._small: dict[str, bytes] = {}  # the contents of the files beside the data
         self._postponed: tuple[Compaction, int] | None = None  # for lack of free space; with the bytes that its last attempt wrote
         self._is_given_up = False
@@ -255,21 +255,21 @@ class Disk:
             if compaction is not None:
                 self._postponed = None  # the new compaction supersedes a postponed one
                 self._begin_compaction(loop, compaction)
-        if self._look is None and self._lacks_space:
-            self._look = loop.call_later(0, self._check_space, loop)
-        if self._files_look is None:
-            self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
+        if self._space_timer is None and self._lacks_space:
+            self._space_timer = loop.call_later(0, self._check_space, loop)
+        if self._files_timer is None:
+            self._files_timer = loop.call_later(_FILES_S, self._check_files, loop)
 
     def give_up(self) -> None:
         """Store nothing that has not been synced yet, as if the process had crashed."""
         self._is_given_up = True
 
-    def _look_after_files(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _check_files(self, loop: asyncio.AbstractEventLoop) -> None:
         """Rewrite files that another program has deleted or truncated, such as a clean-up of old files. The state is still in memory.
 
         Also write the hints of a replica that sends nothing.
         """
-        self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
+        self._files_timer = loop.call_later(_FILES_S, self._check_files, loop)
         if self._store.has_hints:
             self.ask_for_sync()
         for name in self.files.lost():
@@ -303,7 +303,7 @@ class Disk:
 
     def _check_space(self, loop: asyncio.AbstractEventLoop) -> None:
         """Refill the ballast. Then resume a compaction that lacked free space, or ask for a compaction that frees deleted data."""
-        self._look = loop.call_later(_AGAIN_S, self._check_space, loop) if self._lacks_space else None
+        self._space_timer = loop.call_later(_AGAIN_S, self._check_space, loop) if self._lacks_space else None
         if self._store.is_held:
             return
         ballast = self.ballast
@@ -338,9 +338,9 @@ class Disk:
         self.files.close()
 
     def _cancel_timers(self) -> None:
-        for look in (self._look, self._files_look):
-            if look is not None:
-                look.cancel()
+        for timer in (self._space_timer, self._files_timer):
+            if timer is not None:
+                timer.cancel()
 
 
 def _is_of_first_members(content: bytes, config: ClusterConfig) -> bool:

@@ -28,7 +28,7 @@ _ENTRY_BYTES = 4_096
 """The space that an entry of the directory may need, in bytes."""
 _SPARES = 4
 """The number of spare descriptors kept for opening files: a new segment, a checkpoint, and their replacements."""
-_FILES_PATIENCE_NS = 30_000_000_000
+_OPEN_TIMEOUT_NS = 30_000_000_000
 """The longest wait until a file can be opened, in nanoseconds. Then the replica exits, which frees its files."""
 _FILES_AGAIN_S = 0.02
 """The time between two attempts during that wait, in seconds."""
@@ -174,7 +174,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         Another thread may take the freed slot first. When no spare is left, this waits until files
         can be opened again.
         """
-        deadline_ns = monotonic_ns() + _FILES_PATIENCE_NS
+        deadline_ns = monotonic_ns() + _OPEN_TIMEOUT_NS
         try:
             while True:
                 try:

@@ -101,14 +101,14 @@ class Bursts:
 
     def serve(self) -> None:
         """Wait for datagrams on all sockets. If the system lacks resources for that now, the network monitor tries it again."""
-        for sock, turn in self.turns():
+        for sock, callback in self.turns():
             if sock in self._served:
                 continue
             try:
                 if isinstance(self._loop, DatagramLoop):
-                    self._loop.serve(sock, turn)
+                    self._loop.serve(sock, callback)
                 else:
-                    self._loop.add_reader(sock, turn)
+                    self._loop.add_reader(sock, callback)
             except OSError as error:
                 self._transport.failures.bear("waiting for datagrams", error)
             else:
@@ -131,14 +131,14 @@ class Bursts:
         self.serve()
 
     def start(self, node: Node) -> None:
-        """Begin to drive `node`. The messages of its constructor leave in the first turn."""
+        """Begin to drive `node`. The messages of its constructor leave in the first iteration."""
         self.serve()
         self.node = self.wire.node = node
         self.wire.in_burst = False
         self.request_iteration()
 
     def close(self) -> None:
-        """Run no more turns, and close the transport."""
+        """Run no more iterations, and close the transport."""
         self._leave_sockets()
         if self._due is not None:
             self._due.cancel()
@@ -182,14 +182,14 @@ class Bursts:
 
     def request_iteration(self) -> None:
         if self._due is None:
-            self._due = self._loop.call_soon(self._due_turn)
+            self._due = self._loop.call_soon(self._run_due_iteration)
 
-    def _due_turn(self) -> None:
+    def _run_due_iteration(self) -> None:
         self._due = None
         self.wire.run_iteration(())
 
     def call_between(self, call: Callable[..., object], *arguments: Any) -> None:
-        """Call into the node between two turns, as a burst that the watchdog sees. Its messages leave in the next turn."""
+        """Call into the node between two iterations, as a burst that the watchdog sees. Its messages leave in the next iteration."""
         self.wire.in_burst = True
         self.call_node(call, *arguments)
         self.wire.in_burst = False
@@ -215,7 +215,7 @@ class Bursts:
             self.request_iteration()
 
     def catch_up(self) -> None:
-        """Handle the input that came while the node was busy, or paused. Its messages leave in the next turn."""
+        """Handle the input that came while the node was busy, or paused. Its messages leave in the next iteration."""
         wire = self.wire
         if wire.stopped or self.node is None:
             return

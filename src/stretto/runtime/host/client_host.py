@@ -181,7 +181,8 @@ class ClientHost:
         `timeout_ns`: how long this call may take, by default as long as this client's calls may. `order`, `reads`:
         see `stretto.core.node.Client.call`. `is_cancelled`: see `stretto.replication.clients.inflight.Call`.
 
-        The request leaves at the end of this turn of the loop at the latest. Calls made from within `done` share its burst's datagrams.
+        The request leaves at the end of this iteration of the loop at the latest. Calls made from within `done` share its burst's
+        datagrams.
         """
         call = self.node.call(operation, done, self.timeout_ns if timeout_ns is None else timeout_ns, order, reads)
         if call is not None:

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 MAX_BURST_MESSAGES = 1_024
 """The maximum number of messages, or datagrams, that a burst takes from one socket.
 
-The turn ends after as many messages from all sockets.
+The iteration ends after as many messages from all sockets.
 """
-_BURSTS_A_TURN = 8
+_MAX_BURSTS = 8
 
 Receive = Callable[[], list[Datagram]]
 
@@ -40,7 +40,7 @@ class WireOwner(Protocol):
     """The Python callbacks of a wire; see `stretto.runtime.host.bursts.Bursts`."""
 
     def request_iteration(self) -> None:
-        """Schedule a turn: there is work, and no turn is running."""
+        """Schedule an iteration: there is work, and no iteration is running."""
 
     def on_datagram(self, source: int, data: bytes) -> None:
         """Handle any datagram."""
@@ -74,7 +74,7 @@ class PlainWire:
     for `owner.sync`; `max_messages`, the most messages in a datagram; `needs_copy`, whether the node is a member of the group, so that
     the owner has to look at each of its multicasts.
 
-    The owner sets the attributes that are annotated here before the first turn.
+    The owner sets the attributes that are annotated here before the first iteration.
     """
 
     node: Node
@@ -117,7 +117,7 @@ class PlainWire:
         self.datagrams_received = self.datagrams_sent = self.datagrams_dropped = 0
         self.messages_received = self.messages_sent = self.messages_dropped = 0
         self.turn_counts, self.turns_ns = [0] * (len(BOUNDS_NS) + 1), 0
-        """The durations of the turns; see `stretto.runtime.system.histogram.Histogram`."""
+        """The durations of the iterations; see `stretto.runtime.system.histogram.Histogram`."""
 
     def send(self, destination: Address, message: Message) -> None:
         """Send one message to one address, at the end of the burst."""
@@ -140,12 +140,12 @@ class PlainWire:
         self.run_iteration(self.receivers)
 
     def run_iteration(self, receivers: tuple[Receive, ...]) -> None:
-        """Handle bursts while there is input, at most _BURSTS_A_TURN of them, and fewer if they are long."""
+        """Handle bursts while there is input, at most _MAX_BURSTS of them, and fewer if they are long."""
         self.in_burst = True
         began_ns, enough = monotonic_ns(), self.messages_received + MAX_BURST_MESSAGES
         try:
             self._flush()  # what was sent from outside a burst
-            for _ in range(_BURSTS_A_TURN):
+            for _ in range(_MAX_BURSTS):
                 more = self.take_input(receivers)
                 self._flush()
                 if not more or self.messages_received >= enough:

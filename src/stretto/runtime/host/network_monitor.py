@@ -58,7 +58,7 @@ _LOOKUPS_NS = 10_000 * _MS
 class NetworkMonitor:
     """The network monitor of a node, for one epoch. It registers with `transport` and `bursts`, in place of the previous monitor."""
 
-    def __init__(self, transport: Transport, bursts: Bursts, version_guard: VersionGuard, inquiry: Discovery) -> None:
+    def __init__(self, transport: Transport, bursts: Bursts, version_guard: VersionGuard, discovery: Discovery) -> None:
         self._due_ns = 0  # when `run` should be called next, by the monotonic clock
         self._timer: asyncio.TimerHandle | None = None
         self.probing = Probing(transport, version_guard, self.discover_members)
@@ -79,10 +79,10 @@ class NetworkMonitor:
         self._received = self._received_ns = self._refused = self._probed_ns = self._address_checked_ns = 0
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
-        self.inquiry = inquiry
+        self.discovery = discovery
         """Queries the members for the current membership."""
         self._to_ask: dict[int, None] = {}
-        self._inquired_ns = 0
+        self._discovered_ns = 0
         self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
         self._set_latest()
         bursts.on_active = self.wake
@@ -167,9 +167,9 @@ class NetworkMonitor:
         now_ns = monotonic_ns()
         if len(self._to_ask) < _MAX_ASKED:
             self._to_ask |= dict.fromkeys(endpoints)
-        if self._to_ask and now_ns - self._inquired_ns >= _SILENCE_NS:
-            self._inquired_ns = now_ns
-            self.inquiry.begin(self._to_ask, unknown_senders=self._to_ask.keys() - self._peers.others)
+        if self._to_ask and now_ns - self._discovered_ns >= _SILENCE_NS:
+            self._discovered_ns = now_ns
+            self.discovery.begin(self._to_ask, unknown_senders=self._to_ask.keys() - self._peers.others)
             self._to_ask = {}
 
     # The members' endpoints

@@ -183,7 +183,7 @@ class Probing:
         self._transport = transport
         self._peers = transport.peers
         self._version_guard = version_guard
-        self._inquire = discover_members
+        self._discover_members = discover_members
         self._settings = config.common()
         self._warn = transport.failures.warn
         others = (address for address in range(len(config.members)) if address != transport.address)
@@ -250,9 +250,9 @@ class Probing:
         epochs = settings.get("epoch", 0), self._settings.get("epoch", 0)
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):
-                self._inquire([source])
+                self._discover_members([source])
             elif self._transport.address >= FIRST_CLIENT:  # a restored cluster counts its epochs from 0
-                self._inquire(self._peers.others)
+                self._discover_members(self._peers.others)
             return
         who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
         if protocols.count(OBSERVER) == 1:  # an observer's other settings say nothing about its file

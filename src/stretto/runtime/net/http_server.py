@@ -145,26 +145,26 @@ class _Handler(BaseHTTPRequestHandler):
         """Check the token, and send the response."""
         authorization = self.headers.get("Authorization", "")
         if not self.token or compare_digest(authorization.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
-            page = self._page()
+            response = self._response()
         elif not authorization and self.path.partition("?")[0] in self.probes:
-            status = self._page().status
-            page = Response(f"{status.phrase}\n".encode(), status=status)
+            status = self._response().status
+            response = Response(f"{status.phrase}\n".encode(), status=status)
         else:
-            page = Response(b"missing or wrong token; send Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
-        self.send_response(page.status)
-        if page.status == HTTPStatus.UNAUTHORIZED:
+            response = Response(b"missing or wrong token; send Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
+        self.send_response(response.status)
+        if response.status == HTTPStatus.UNAUTHORIZED:
             self.send_header("WWW-Authenticate", "Bearer")
-        self.send_header("Content-Type", page.kind)
-        self.send_header("Content-Length", str(len(page.content)))
+        self.send_header("Content-Type", response.kind)
+        self.send_header("Content-Length", str(len(response.content)))
         self.send_header("Cache-Control", "no-store")
         self.send_header("X-Content-Type-Options", "nosniff")
         self.end_headers()
         if self.command != "HEAD":
-            self.wfile.write(page.content)
+            self.wfile.write(response.content)
 
     do_HEAD = do_GET  # noqa: N815, the name that the base class looks for
 
-    def _page(self) -> Response:
+    def _response(self) -> Response:
         try:
             return self.respond(self.path)
         except Exception:

@@ -19,7 +19,7 @@ _LISTENS = "0A"
 
 _FIRST_PORT = 10_000
 _MAX_RESERVED = 100
-_LOOKS, _BETWEEN_LOOKS_S = 20, 0.05
+_CHECKS, _CHECK_INTERVAL_S = 20, 0.05
 """The number of tries to find a socket's owner, and the pause between them in seconds. An exiting process has sockets but no files."""
 
 
@@ -64,13 +64,13 @@ def user_of(host: str, port: int) -> str | None:
 
     The process and its directory are known if they belong to the same user, or to anyone if this is root.
     """
-    for _ in range(_LOOKS):
+    for _ in range(_CHECKS):
         inode = _socket_at(host, port)
         if inode is None:
             return None
         if (owner := _owner(inode)) is not None:
             return owner
-        sleep(_BETWEEN_LOOKS_S)
+        sleep(_CHECK_INTERVAL_S)
     return "a process of another user"
 
 

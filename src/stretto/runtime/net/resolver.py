@@ -17,7 +17,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.runtime.net.addresses import addresses_of, endpoint_to_int
 
-PATIENCE_S = 1.0
+LOOKUP_TIMEOUT_S = 1.0
 """The time for which a node that starts waits for names that it can do without, in seconds."""
 
 
@@ -73,10 +73,10 @@ class Names:
                 threading.Thread(target=self._read, args=(self._file,), name="stretto reads members", daemon=True).start()
 
     def wait(self, needed: Collection[Address]) -> None:
-        """Wait for running lookups for `PATIENCE_S`, and beyond that only while none of the `needed` members is known."""
+        """Wait for running lookups for `LOOKUP_TIMEOUT_S`, and beyond that only while none of the `needed` members is known."""
         names = {self.members[address].host for address in needed}
         with self._ended:
-            self._ended.wait_for(lambda: not self._running, PATIENCE_S)
+            self._ended.wait_for(lambda: not self._running, LOOKUP_TIMEOUT_S)
             self._ended.wait_for(lambda: names & self._addresses.keys() or not names & self._running)
 
     def _look_up(self, name: str) -> None:

@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
         self._streams = streams
         self._buffer = bytearray()
         self._used_at = streams.loop.time()
-        self._end_of_patience: asyncio.TimerHandle | None = None
+        self._frame_timeout: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass
@@ -290,8 +290,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._streams.incoming.pop(self, None)
-        if self._end_of_patience is not None:
-            self._end_of_patience.cancel()
+        if self._frame_timeout is not None:
+            self._frame_timeout.cancel()
         if self.peer is not None:
             self.peer.close()
 
@@ -333,9 +333,9 @@ class Connection(asyncio.Protocol):
             self._yield_to_others()
         while self._take_frame():
             pass
-        if self._end_of_patience is not None:
-            self._end_of_patience.cancel()
-            self._end_of_patience = None
+        if self._frame_timeout is not None:
+            self._frame_timeout.cancel()
+            self._frame_timeout = None
         if self._buffer:
             self._wait_for_the_rest()
 
@@ -346,7 +346,7 @@ class Connection(asyncio.Protocol):
     def _wait_for_the_rest(self) -> None:
         """Wait for the rest of a partly received frame. Any sender can begin a frame, so both the time and the memory are limited."""
         streams = self._streams
-        self._end_of_patience = streams.loop.call_later(_SILENT_S, self.refuse, "silent in the middle of a frame")
+        self._frame_timeout = streams.loop.call_later(_SILENT_S, self.refuse, "silent in the middle of a frame")
         if len(self._buffer) > _LARGE_PART_BYTES:
             partial = [connection for connection in streams.connections if connection._buffer]
             if sum(len(connection._buffer) for connection in partial) > _MAX_PARTS * streams.max_bytes:

@@ -22,7 +22,7 @@ from stretto.runtime.datadir.epoch_file import LastEpoch
 from stretto.runtime.net.addresses import member_endpoint, text_of
 from stretto.runtime.system.threads import side_by_side
 
-_PATIENCE_S = 0.5
+_TIMEOUT_S = 0.5
 """The longest time for which a silent member delays the start of an empty one, in seconds."""
 _AGAIN_S = 1.0
 """The time between two checks whether the members know this process's address, in seconds."""
@@ -71,7 +71,7 @@ def refuse_previous_address(config: ClusterConfig, host_port: HostPort, membersh
         return
     index, own = config.places.index(host_port), f"{host_port[0]}:{host_port[1]}"
     others = [other for other in range(config.n) if other != index]
-    for status in side_by_side(lambda other: status_or_silent(config, other, _PATIENCE_S), others):
+    for status in side_by_side(lambda other: status_or_silent(config, other, _TIMEOUT_S), others):
         if index >= len(status.places) or status.membership != membership:
             continue
         if not is_ipv4(host_port[0]) and status.places[index] == own:  # a name may resolve to a previous address for a while

@@ -99,8 +99,8 @@ class ExitDetector:
             self._held.pop(host_port)[1].cancel()
         for host_port in self._addresses:
             if host_port not in self._held:
-                tripwire = ExitWatch(partial(self._endpoint, host_port), partial(self._notify, host_port))
-                self._held[host_port] = tripwire, host.loop.create_task(tripwire.hold())
+                watch = ExitWatch(partial(self._endpoint, host_port), partial(self._notify, host_port))
+                self._held[host_port] = watch, host.loop.create_task(watch.hold())
             elif self._held[host_port][0].has_ended:
                 self._notify(host_port)
 

@@ -44,7 +44,7 @@ _FRESH_SECONDS = 0.25
 _REPLY_TIMEOUT_S = 2.0
 """The longest wait for a reply of the node, in seconds."""
 
-_LOOK_SECONDS = 1.0
+_POLL_INTERVAL_S = 1.0
 """The pause between two polls of all members, in seconds, and the longest wait for each reply."""
 
 _READ_SECONDS = 60.0
@@ -102,11 +102,11 @@ class HttpEndpoints:
         self._is_listening = True
 
     def _respond(self, path: str) -> Response:
-        page, shown = path.partition("?")[0], self._shown
-        if page == "/livez":
+        route, shown = path.partition("?")[0], self._shown
+        if route == "/livez":
             return Response(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
         if shown is not None and shown.has_node:
-            return shown.respond(page)
+            return shown.respond(route)
         text = f"not ready: the process is starting and loading its data\n{self._last.line}"
         return Response(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
 
@@ -130,7 +130,7 @@ class _LastWarning(logging.Handler):
         self.line = f"the last warning in its log: {record.getMessage()}\n"
 
 
-class _Lookout:
+class _HealthPoller:
     """Polls all members each second while the HTTP endpoints are being read, so that a health check never waits for a dead member."""
 
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
@@ -139,33 +139,33 @@ class _Lookout:
         self._seen: tuple[ClusterConfig, list[dict[str, Any]]] = (config, [])
         self._read = 0.0
         self._thread: Thread | None = None
-        self._has_looked = Event()
+        self._has_polled = Event()
 
     def warned(self) -> list[Warned]:
         """The warnings from the last poll. Waits for the first poll. Only one thread at a time may call this."""
         self._read = monotonic()
         if self._thread is None or not self._thread.is_alive():
-            self._has_looked.clear()
+            self._has_polled.clear()
             self._thread = Thread(target=self._run, name="stretto lookout", daemon=True)
             try:
                 self._thread.start()
             except RuntimeError:  # the system gives no thread; an error would take a working member out of its load balancer
-                self._look()
-        self._has_looked.wait(_REPLY_TIMEOUT_S)
+                self._poll()
+        self._has_polled.wait(_REPLY_TIMEOUT_S)
         return warned(*self._seen)
 
     def _run(self) -> None:
         while monotonic() - self._read < _READ_SECONDS and not self._has_ended():
-            self._look()
-            sleep(_LOOK_SECONDS)
+            self._poll()
+            sleep(_POLL_INTERVAL_S)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         try:
-            self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
+            self._seen = ask_present_members(self._where_members_are(), _POLL_INTERVAL_S)
         except Exception as error:
             if not self._has_ended():
                 self._host.failures.bear("a look at the members", error)
-        self._has_looked.set()
+        self._has_polled.set()
 
     def _has_ended(self) -> bool:
         return self._host.sockets.datagrams.fileno() < 0
@@ -185,7 +185,7 @@ class _NodeEndpoints:
         self._config = config
         self._name = spoken_name(config, host.address)
         self._exposition = Exposition()
-        self._lookout = _Lookout(host, config)
+        self._poller = _HealthPoller(host, config)
         self._asking = Lock()
         self._metrics: dict[str, Any] = {}
         self._asked = -_FRESH_SECONDS
@@ -195,9 +195,9 @@ class _NodeEndpoints:
         """Whether the node has loaded its state."""
         return self._host.node is not None
 
-    def respond(self, page: str) -> Response:
+    def respond(self, route: str) -> Response:
         """The response for this path."""
-        make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
+        make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(route)
         if make is None:
             return Response(b"not found; try /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
         with self._asking:
@@ -207,7 +207,7 @@ class _NodeEndpoints:
                     self._asked = monotonic()
             except ClusterUnavailable as error:
                 return Response(f"{error}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
-            return make(self._metrics, self._lookout.warned())
+            return make(self._metrics, self._poller.warned())
 
     def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Response:
         """Serve `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""

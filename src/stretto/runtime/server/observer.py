@@ -131,7 +131,7 @@ class Observer:
         answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
         # Members that the file does not name may count this address as theirs. Their probes arrive there.
         warn = partial(answering.failures.warn, "unconfirmed members")
-        answering.network_monitor.inquiry = Discovery(loop, config, host.succeed, lambda cluster_id: None, self.place, warn=warn)
+        answering.network_monitor.discovery = Discovery(loop, config, host.succeed, lambda cluster_id: None, self.place, warn=warn)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
         self.failures.take_from(loop)
         node, answers = observer.observe(

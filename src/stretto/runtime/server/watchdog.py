@@ -32,13 +32,13 @@ from stretto.runtime.server.busy_responder import BusyResponder
 LONG_SECONDS = 1.0
 """The time after which the log says what the node is busy with, in seconds. Each further report comes after ten times as long."""
 
-_RESTING_SECONDS = 2.0
+_QUIESCENT_INTERVAL_S = 2.0
 """The time between two checks of a quiescent node, in seconds."""
 _ALONE_SECONDS = 0.1
 """The minimum time between two checks of a replica without peers, in seconds. No other replica waits for its heartbeats."""
 
 _AT_ONCE_SECONDS = 0.001
-_PATIENT_LOOKS = 3
+_MAX_MISSED_CHECKS = 3
 """The number of intervals that the watchdog's thread may miss before an alarm makes the main thread yield to it."""
 
 _SHARE = 0.2
@@ -78,11 +78,11 @@ class Watchdog:
         except RuntimeError:
             signal.signal(signal.SIGALRM, self._previous_handler)
             raise
-        self._host.on_quiesce = self._on_rest
+        self._host.on_quiesce = self._on_quiesce
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._host.on_quiesce = lambda is_resting: None
+        self._host.on_quiesce = lambda is_quiescent: None
         self._ends.set()
         self._awake.set()
         self._thread.join()
@@ -90,31 +90,31 @@ class Watchdog:
         _set_alarm(0)
         signal.signal(signal.SIGALRM, self._previous_handler)
 
-    def _on_rest(self, is_resting: bool) -> None:
+    def _on_quiesce(self, is_quiescent: bool) -> None:
         """Note that the node quiesces or wakes. A waking node may hold the GIL in a long operation at once, so the alarm is set here."""
-        if is_resting:
+        if is_quiescent:
             self._awake.clear()
         else:
-            _set_alarm(_PATIENT_LOOKS * self._interval_s)
+            _set_alarm(_MAX_MISSED_CHECKS * self._interval_s)
             self._awake.set()
 
     def _run(self) -> None:
         while not self._ends.wait(0 if self._is_busy else self._interval_s):
             try:
-                self._look()
+                self._check()
             except Exception as error:
                 self._is_busy = False
                 self._host.failures.bear("a look of the watchdog", error)
             while not self._awake.is_set() and self._host.bursts.progress() is None:
                 self._responder.end()
                 _set_alarm(0)
-                self._awake.wait(_RESTING_SECONDS)
+                self._awake.wait(_QUIESCENT_INTERVAL_S)
         self._responder.end()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Check whether the node is still in the same burst as at the last check, and if so, send heartbeats for it."""
         at_once = self._skipped is not None or self._is_long
-        _set_alarm(_AT_ONCE_SECONDS if at_once else _PATIENT_LOOKS * self._interval_s)
+        _set_alarm(_AT_ONCE_SECONDS if at_once else _MAX_MISSED_CHECKS * self._interval_s)
         now, mark = monotonic(), self._host.bursts.progress()
         if mark is None or mark != self._seen:
             self._seen, self._since, self._next_report_s, self._skipped, self._is_long = mark, now, LONG_SECONDS, None, False

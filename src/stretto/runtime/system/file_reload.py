@@ -14,7 +14,7 @@ from stretto.runtime.system.threads import aside
 
 T = TypeVar("T")
 
-_PATIENCE_S = 1.0
+_TIMEOUT_S = 1.0
 """The longest wait for a file system that hangs, in seconds. Nobody waits for it again until it has answered."""
 
 
@@ -31,7 +31,7 @@ class Marks:
             return None
         looking = aside(lambda: [_mark(file) for file in self._files])
         try:
-            return looking.result(_PATIENCE_S)
+            return looking.result(_TIMEOUT_S)
         except TimeoutError:
             self._hung = looking
             return None

@@ -1,8 +1,8 @@
 """The garbage collection policy of a replica's process.
 
 A replica has many long-lived objects: its state and its undo data. By default, Python scans all of them now and then, which stops
-everything for 20 ms per 100,000 objects. Here, each object is scanned once, between two turns of the node. At that point no operation is
-running, so all cycles that operations have made are found, and the replies have been sent.
+everything for 20 ms per 100,000 objects. Here, each object is scanned once, between two iterations of the node. At that point no operation
+is running, so all cycles that operations have made are found, and the replies have been sent.
 
 Older objects are not scanned again. Values of a state do not change, so they cannot form cycles (`stretto.services.values`).
 """
@@ -41,9 +41,9 @@ def trim_heap() -> None:
 def collected_between_iterations(
     loop: DatagramLoop, handled: Callable[[], int] = lambda: 0, then: Callable[[], None] = lambda: None
 ) -> Iterator[None]:
-    """Collect cycles between turns while the context lasts. `handled`: how many messages and operations the node has handled so far.
+    """Collect cycles between iterations while the context lasts. `handled`: how many messages and operations the node has handled so far.
 
-    `then` is called between turns too.
+    `then` is called between iterations too.
     """
     previous, last = gc.get_threshold(), handled()
 

@@ -26,7 +26,7 @@ from stretto.runtime.system.permissions import open_private
 
 _MAX_LINES = 10_000
 """The maximum number of lines that may wait to be written. Further lines are dropped."""
-_PATIENCE_S = 1.0
+_TIMEOUT_S = 1.0
 """The longest wait at exit for the last lines to be written, in seconds."""
 _WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENAMETOOLONG, errno.ELOOP)
 """The errors that stop a start. Others may pass: the file is root's after a rotation, its disk is full, or its pipe has no reader."""
@@ -81,7 +81,7 @@ class LogThread(logging.Handler):
     def close(self) -> None:
         """Flush the queued lines, with a timeout."""
         self._lines.put(None)
-        self._thread.join(_PATIENCE_S)
+        self._thread.join(_TIMEOUT_S)
         super().close()
 
     def _lose(self) -> None:

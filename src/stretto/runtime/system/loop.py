@@ -20,7 +20,7 @@ with suppress(RuntimeError):  # Python refuses it once the main thread has retur
 
 Iteration = Callable[[], None]
 
-_AFTER_TURNS_S = 0.001
+_HOOK_INTERVAL_S = 0.001
 """The time after which `after_turn` is called again while socket callbacks follow each other, in seconds."""
 
 
@@ -49,18 +49,18 @@ class DatagramSelector(selectors.EpollSelector):
         self.wanted = False
         self.after_turn: Iteration | None = None
         self._on_error = on_error
-        self._turns: dict[int, Iteration] = {}
+        self._callbacks: dict[int, Iteration] = {}
         self._outer = select.epoll()
         self._outer.register(self.fileno(), select.EPOLLIN)
 
-    def serve(self, sock: Readable, turn: Iteration) -> None:
-        """Call `turn` whenever `sock` is readable."""
+    def serve(self, sock: Readable, callback: Iteration) -> None:
+        """Call `callback` whenever `sock` is readable."""
         self._outer.register(sock, select.EPOLLIN)
-        self._turns[sock.fileno()] = turn
+        self._callbacks[sock.fileno()] = callback
 
     def unserve(self, sock: Readable) -> None:
         """Stop serving `sock`."""
-        del self._turns[sock.fileno()]
+        del self._callbacks[sock.fileno()]
         self._outer.unregister(sock)
 
     def watch(self, sock: Readable, events: int) -> None:
@@ -80,29 +80,29 @@ class DatagramSelector(selectors.EpollSelector):
 
     def run_iterations(self, timeout: float | None) -> None:
         """Serve the sockets for `timeout` seconds, or until the loop has other work."""
-        serve(self, self._outer, self._turns, timeout)
+        serve(self, self._outer, self._callbacks, timeout)
 
     def close(self) -> None:
         self._outer.close()
         super().close()
 
 
-def plain_serve(selector: DatagramSelector, epoll: Poller, turns: dict[int, Iteration], timeout: float | None) -> None:
+def plain_serve(selector: DatagramSelector, epoll: Poller, callbacks: dict[int, Iteration], timeout: float | None) -> None:
     """Run the callback of each readable descriptor, for `timeout` seconds, or until the loop has other work. `_loop.c` does the same."""
     now = looked = monotonic()
     until = None if timeout is None else now + timeout
     while not selector.wanted:
         ready = epoll.poll(timeout)
         for fd, _ in ready:
-            turn = turns.get(fd)
-            if turn is None:
+            callback = callbacks.get(fd)
+            if callback is None:
                 selector.wanted = True
             else:
-                turn()
+                callback()
         now = monotonic()
         if not ready or (until is not None and (timeout := until - now) <= 0):
             return
-        if now - looked >= _AFTER_TURNS_S and selector.after_turn is not None:
+        if now - looked >= _HOOK_INTERVAL_S and selector.after_turn is not None:
             looked = now
             selector.after_turn()
 
@@ -128,9 +128,9 @@ class DatagramLoop(asyncio.SelectorEventLoop):
         self._datagrams = self.selector_type(self._on_error)
         super().__init__(self._datagrams)
 
-    def serve(self, sock: Readable, turn: Iteration) -> None:
-        """Call `turn` whenever `sock` is readable."""
-        self._datagrams.serve(sock, turn)
+    def serve(self, sock: Readable, callback: Iteration) -> None:
+        """Call `callback` whenever `sock` is readable."""
+        self._datagrams.serve(sock, callback)
 
     def unserve(self, sock: Readable) -> None:
         """Stop serving `sock`."""

@@ -65,7 +65,7 @@ class _UnlockingSelector(DatagramSelector):
         self.is_asleep = False
 
     def run_iterations(self, timeout: float | None) -> None:
-        plain_serve(self, self, self._turns, timeout)
+        plain_serve(self, self, self._callbacks, timeout)
 
     def poll(self, timeout: float | None, /) -> list[tuple[int, int]]:
         hooks = self.hooks

@@ -19,7 +19,7 @@ _Result = TypeVar("_Result")
 
 _LAUNCHERS = ("_start_new_thread", "_start_joinable_thread")
 """The function with which `Thread.start` makes a thread of the system, until Python 3.12 and from 3.13 on."""
-_LOOK_S = 0.002
+_POLL_INTERVAL_S = 0.002
 """The time between two checks whether a new thread has died, in seconds."""
 
 
@@ -59,7 +59,7 @@ def _launch(launcher: Callable[..., object], bootstrap: Any, *arguments: object,
     held, started = weakref.ref(entry), getattr(getattr(bootstrap, "__self__", None), "_started", None)
     launched = launcher(entry, *arguments, **options)
     del entry
-    while started is not None and not started.wait(_LOOK_S):
+    while started is not None and not started.wait(_POLL_INTERVAL_S):
         if held() is None and not started.is_set():
             raise RuntimeError("can't start new thread: out of memory")
     return launched
