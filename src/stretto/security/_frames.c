@@ -46,7 +46,7 @@ find_crypto(void)
     static const char *const libraries[] = {"libcrypto.so.3", "libcrypto.so.1.1", "libcrypto.so"};
     static const struct {
         const char *name;
-        void *place;
+        void *slot;
     } functions[] = {
         {"EVP_CIPHER_CTX_new", &crypto.context}, {"EVP_CIPHER_CTX_free", &crypto.free},   {"EVP_aes_256_gcm", &crypto.aes_256_gcm},
         {"EVP_CipherInit_ex", &crypto.init},     {"EVP_CipherUpdate", &crypto.update},     {"EVP_CipherFinal_ex", &crypto.final},
@@ -59,7 +59,7 @@ find_crypto(void)
             void *function = dlsym(library, functions[found].name);
             if (function == NULL)
                 break;
-            memcpy(functions[found++].place, &function, sizeof function);
+            memcpy(functions[found++].slot, &function, sizeof function);
         }
         if (found == sizeof functions / sizeof *functions)
             return 0;
@@ -199,7 +199,7 @@ Sealer_seal(Sealer *self, PyObject *frame)
     sealed = PyBytes_FromStringAndSize(NULL, view.len + SEALED_OVERHEAD);
     if (sealed != NULL && !seal((PyObject *)self, view.buf, (size_t)view.len, (uint8_t *)PyBytes_AS_STRING(sealed))) {
         Py_CLEAR(sealed);
-        PyErr_SetString(PyExc_RuntimeError, "nothing is sealed in a forked child with its parent's keys, nor what is too large for the cipher");
+        PyErr_SetString(PyExc_RuntimeError, "cannot encrypt in a forked child with its parent's keys, or the frame is too large");
     }
     PyBuffer_Release(&view);
     return sealed;
@@ -412,7 +412,8 @@ frames_exec(PyObject *module)
     if ((api.sealer = (PyTypeObject *)PyType_FromModuleAndSpec(module, &Sealer_spec, NULL)) == NULL ||
         (api.opener = (PyTypeObject *)PyType_FromModuleAndSpec(module, &Opener_spec, NULL)) == NULL)
         return -1;
-    if (PyModule_AddObjectRef(module, "Sealer", (PyObject *)api.sealer) < 0 || PyModule_AddObjectRef(module, "Opener", (PyObject *)api.opener) < 0)
+    if (PyModule_AddObjectRef(module, "Sealer", (PyObject *)api.sealer) < 0 ||
+        PyModule_AddObjectRef(module, "Opener", (PyObject *)api.opener) < 0)
         return -1;
     capsule = PyCapsule_New(&api, FRAMES, NULL);
     if (capsule == NULL || PyModule_AddObjectRef(module, "api", capsule) < 0) {

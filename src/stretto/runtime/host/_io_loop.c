@@ -12,8 +12,8 @@
 #define WAY_AT 3    /* in an encrypted frame: its way, and the process that it comes from (stretto.security.channels) */
 #define PROCESS_AT 8
 #define PROCESS_BYTES 8
-#define MESSAGES_A_BURST 1024
-#define BURSTS_A_TURN 8
+#define MAX_BURST_MESSAGES 1024
+#define MAX_BURSTS 8
 
 /* Calls of Python. Functions that return int return -1 with an exception. */
 
@@ -33,7 +33,7 @@ call_owner(Wire *self, PyObject *name, PyObject *first, PyObject *second)
 
 /* `except Exception as error: owner.name(error)` */
 static int
-tell_owner(Wire *self, PyObject *name)
+report_to_owner(Wire *self, PyObject *name)
 {
     PyObject *type, *error, *trace;
     int status;
@@ -125,7 +125,7 @@ deliver(Wire *self, PyObject *sender, PyObject *messages)
         Py_DECREF(arguments[0]);
         Py_DECREF(arguments[2]);
         if (status < 0)
-            return tell_owner(self, NAME(fail));
+            return report_to_owner(self, NAME(fail));
     }
     return 0;
 }
@@ -134,13 +134,13 @@ deliver(Wire *self, PyObject *sender, PyObject *messages)
 static int
 is_from(Wire *self, PyObject *sender, PyObject *source, PyObject *peer)
 {
-    PyObject *place = PyDict_GetItemWithError(self->endpoints, sender), *node;
+    PyObject *endpoint = PyDict_GetItemWithError(self->endpoints, sender), *node;
     int is_so;
 
-    if (place == NULL)
+    if (endpoint == NULL)
         return 0;
     if (peer == NULL)
-        return PyObject_RichCompareBool(place, source, Py_EQ) > 0;
+        return PyObject_RichCompareBool(endpoint, source, Py_EQ) > 0;
     if ((node = PyObject_GetAttr(peer, NAME(node))) == NULL)
         return 0;
     is_so = PyObject_RichCompareBool(node, sender, Py_EQ) > 0;
@@ -181,20 +181,21 @@ static PyObject *
 open_sealed(const Parts *parts, PyObject *source, PyObject *sealed, PyObject **peer)
 {
     const char *data = PyBytes_AS_STRING(sealed);
-    PyObject *process, *place, *openers = NULL, *opener = NULL, *frame = NULL;
+    PyObject *process, *endpoint, *openers = NULL, *opener = NULL, *frame = NULL;
 
-    if (PyBytes_GET_SIZE(sealed) < PROCESS_AT + PROCESS_BYTES || (process = PyBytes_FromStringAndSize(data + PROCESS_AT, PROCESS_BYTES)) == NULL)
+    if (PyBytes_GET_SIZE(sealed) < PROCESS_AT + PROCESS_BYTES ||
+        (process = PyBytes_FromStringAndSize(data + PROCESS_AT, PROCESS_BYTES)) == NULL)
         return NULL;
     *peer = Py_XNewRef(PyDict_GetItemWithError(parts->peers, process));
     Py_DECREF(process);
-    if (*peer == NULL || (place = PyObject_GetAttr(*peer, NAME(place))) == NULL)
+    if (*peer == NULL || (endpoint = PyObject_GetAttr(*peer, NAME(place))) == NULL)
         return NULL;
-    if (PyObject_RichCompareBool(place, source, Py_EQ) > 0 && (openers = PyObject_GetAttr(*peer, NAME(openers))) != NULL &&
+    if (PyObject_RichCompareBool(endpoint, source, Py_EQ) > 0 && (openers = PyObject_GetAttr(*peer, NAME(openers))) != NULL &&
         (opener = PySequence_GetItem(openers, (unsigned char)data[WAY_AT])) != NULL && opener != Py_None)
         frame = PyObject_CallMethodOneArg(opener, NAME(open), sealed);
     Py_XDECREF(opener);
     Py_XDECREF(openers);
-    Py_DECREF(place);
+    Py_DECREF(endpoint);
     if (frame != NULL && !PyBytes_Check(frame))
         Py_CLEAR(frame);
     return frame;
@@ -226,7 +227,7 @@ take_datagram(Wire *self, const Parts *parts, PyObject *datagram)
 static int
 receive(Wire *self, PyObject *receiver)
 {
-    long long enough = self->messages_received + MESSAGES_A_BURST, last = self->datagrams_received + MESSAGES_A_BURST;
+    long long enough = self->messages_received + MAX_BURST_MESSAGES, last = self->datagrams_received + MAX_BURST_MESSAGES;
 
     for (;;) {
         PyObject *datagrams = PyObject_CallNoArgs(receiver);
@@ -256,7 +257,7 @@ take_input(Wire *self, PyObject *receivers, Py_ssize_t count)
 
     self->begun++;
     for (Py_ssize_t i = 0; i < count; i++)
-        if (receive(self, PyTuple_GET_ITEM(receivers, i)) < 0 && tell_owner(self, NAME(on_receive_error)) < 0)
+        if (receive(self, PyTuple_GET_ITEM(receivers, i)) < 0 && report_to_owner(self, NAME(on_receive_error)) < 0)
             return -1;
     if ((received = self->datagrams_received - before) > 0) {
         self->unreadable = 0;
@@ -405,8 +406,8 @@ pack(Wire *self, const Parts *parts, PyObject *destination, PyObject *messages, 
 static int
 pack_all(Wire *self, PyObject *datagrams)
 {
-    PyObject *most = PyObject_GetAttr(self->framing, NAME(max_datagram_bytes)), *destination, *messages;
-    Py_ssize_t max_bytes = most == NULL ? -1 : PyLong_AsSsize_t(most), place = 0;
+    PyObject *limit = PyObject_GetAttr(self->framing, NAME(max_datagram_bytes)), *destination, *messages;
+    Py_ssize_t max_bytes = limit == NULL ? -1 : PyLong_AsSsize_t(limit), cursor = 0;
     Parts parts = {0};
     int status = PyErr_Occurred() ? -1 : get_parts(self, &parts);
 
@@ -414,10 +415,10 @@ pack_all(Wire *self, PyObject *datagrams)
         status = PySet_Clear(parts.repeated) < 0 ? -1 : PyList_SetSlice(parts.recent, 0, PY_SSIZE_T_MAX, NULL);
     if (status == 0 && PyList_GET_SIZE(self->group_outbox))
         status = pack(self, &parts, all_replicas, self->group_outbox, max_bytes, datagrams);
-    while (status == 0 && PyDict_Next(self->outbox, &place, &destination, &messages))
+    while (status == 0 && PyDict_Next(self->outbox, &cursor, &destination, &messages))
         status = pack(self, &parts, destination, messages, max_bytes, datagrams);
     release_parts(&parts);
-    Py_XDECREF(most);
+    Py_XDECREF(limit);
     return status;
 }
 
@@ -471,7 +472,7 @@ drop_messages(Wire *self)
 }
 
 static int
-count_turn(Wire *self, long long lasted_ns)
+count_iteration(Wire *self, long long lasted_ns)
 {
     Py_ssize_t bucket = 0;
     PyObject *count;
@@ -487,20 +488,20 @@ count_turn(Wire *self, long long lasted_ns)
 static PyObject *
 run_iteration(Wire *self, PyObject *receivers, Py_ssize_t count)
 {
-    long long began_ns = monotonic_ns(), enough = self->messages_received + MESSAGES_A_BURST;
+    long long began_ns = monotonic_ns(), enough = self->messages_received + MAX_BURST_MESSAGES;
     int more;
 
     Py_INCREF(receivers);
     self->in_burst = 1;
     more = flush(self) < 0 || drop_messages(self) < 0 ? -1 : 1;
-    for (int burst = 0; more > 0 && burst < BURSTS_A_TURN && self->messages_received < enough; burst++)
+    for (int burst = 0; more > 0 && burst < MAX_BURSTS && self->messages_received < enough; burst++)
         if ((more = take_input(self, receivers, count)) >= 0 && (flush(self) < 0 || drop_messages(self) < 0))
             more = -1;
     if (more < 0 && PyErr_ExceptionMatches(PyExc_Exception))
-        more = drop_messages(self) < 0 ? -1 : tell_owner(self, NAME(on_send_error));
+        more = drop_messages(self) < 0 ? -1 : report_to_owner(self, NAME(on_send_error));
     self->in_burst = 0;
     Py_DECREF(receivers);
-    if (more < 0 || count_turn(self, monotonic_ns() - began_ns) < 0)
+    if (more < 0 || count_iteration(self, monotonic_ns() - began_ns) < 0)
         return NULL;
     return PyList_GET_SIZE(self->to_self) ? call_owner(self, NAME(request_iteration), NULL, NULL) : Py_NewRef(Py_None);
 }

@@ -31,8 +31,8 @@ typedef struct {
 /* Cached at import: attribute names, `stretto.security.layout.ALL`, and `stretto.runtime.system.histogram.BOUNDS_NS`. */
 
 #define NAMES(X)                                                                                                                          \
-    X(request_iteration) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
-    X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(channels) X(sync) X(begin_burst)
+    X(request_iteration) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened)                     \
+    X(on_receive_error) X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(channels) X(sync) X(begin_burst)
 #define NAME(name) names.name
 #define MAX_BOUNDS 32
 
@@ -89,8 +89,8 @@ Wire_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
     int has_disk, needs_copy;
     Wire *self;
 
-    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OO!O!OO!pnp", keywords, &owner, &PyLong_Type, &address, &PyDict_Type, &endpoints, &encryption,
-                                     &PyList_Type, &group, &has_disk, &max_messages, &needs_copy))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OO!O!OO!pnp", keywords, &owner, &PyLong_Type, &address, &PyDict_Type, &endpoints,
+                                     &encryption, &PyList_Type, &group, &has_disk, &max_messages, &needs_copy))
         return NULL;
     if (max_messages < 1 || max_messages > UINT16_MAX)
         return PyErr_Format(PyExc_ValueError, "max_messages is 1 to %d", UINT16_MAX);

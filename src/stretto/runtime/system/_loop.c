@@ -8,7 +8,7 @@
 #include <time.h>
 
 #define MAX_EVENTS 32 /* descriptors that one wait returns; epoll returns the others next time */
-#define AFTER_TURNS_S 0.001
+#define HOOK_INTERVAL_S 0.001
 
 static PyObject *name_of_wanted, *name_of_after_turn;
 
@@ -94,7 +94,7 @@ serve(PyObject *Py_UNUSED(module), PyObject *args)
         }
         now = monotonic();
         ends |= ready == 0 || (timeout != Py_None && (left = until - now) <= 0);
-        if (!ends && now - looked >= AFTER_TURNS_S) {
+        if (!ends && now - looked >= HOOK_INTERVAL_S) {
             looked = now;
             if (call(PyObject_GetAttr(selector, name_of_after_turn)) < 0)
                 return NULL;
@@ -108,7 +108,12 @@ static PyMethodDef functions[] = {
     {NULL, NULL, 0, NULL},
 };
 
-static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.runtime.system._loop", .m_size = -1, .m_methods = functions};
+static struct PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT,
+    .m_name = "stretto.runtime.system._loop",
+    .m_size = -1,
+    .m_methods = functions,
+};
 
 PyMODINIT_FUNC
 PyInit__loop(void)
