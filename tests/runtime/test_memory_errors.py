@@ -26,7 +26,7 @@ TESTS = (
 
 @pytest.mark.thorough
 @pytest.mark.own_python
-def test_no_datagram_lets_c_read_or_write_elsewhere(tmp_path):
+def test_no_datagram_causes_an_out_of_bounds_access(tmp_path):
     """Every kind of bad datagram is in these tests."""
     compiler = shutil.which("gcc")
     include = Path(sysconfig.get_paths()["include"])

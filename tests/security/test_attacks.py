@@ -129,7 +129,7 @@ def test_recorded_requests_are_not_executed_again(sealed: Sealed) -> None:
 
 
 @pytest.mark.thorough
-def test_who_has_no_key_is_not_heard_and_learns_why(sealed: Sealed, caplog: pytest.LogCaptureFixture) -> None:
+def test_client_without_a_key_is_rejected_with_the_reason(sealed: Sealed, caplog: pytest.LogCaptureFixture) -> None:
     without = msgspec.structs.replace(sealed.config, keys="", timeouts=Timeouts(request_timeout_ms=3_000))
     with stretto.connect(without) as cluster, pytest.raises(OutcomeUnknown):
         count(cluster)
@@ -270,7 +270,7 @@ def generation_of(cluster: stretto.Cluster) -> int:
 
 @pytest.mark.thorough
 @pytest.mark.usefixtures("recording")
-def test_a_flood_of_junk_and_records(sealed: Sealed) -> None:
+def test_cluster_survives_a_flood_of_junk_and_replays(sealed: Sealed) -> None:
     """Calls go on, nothing is executed again, and memory stays flat."""
     seed = int(os.environ.get("STRETTO_SEED", str(random.randrange(1 << 32))))
     print(f"replay with STRETTO_SEED={seed}")

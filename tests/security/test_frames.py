@@ -25,7 +25,7 @@ def opened(opener, sealed):
 
 @needs_c
 @pytest.mark.parametrize("size", [0, 1, 100, 1_400, 100_000])
-def test_both_seal_to_the_same_bytes(size):
+def test_c_and_python_encrypt_to_the_same_bytes(size):
     frame = os.urandom(size)
     in_c, plain = Sealer(KEY, START, 7), PlainSealer(KEY, START, 7)
     for _ in range(3):
@@ -34,7 +34,7 @@ def test_both_seal_to_the_same_bytes(size):
 
 
 @needs_c
-def test_both_open_and_refuse_alike():
+def test_c_and_python_decrypt_and_refuse_alike():
     """Late, repeated, changed and cut frames, in any order, over gaps of all sizes."""
     rng = random.Random(int(os.environ.get("STRETTO_SEED", "5")))
     sealer, in_c, plain = Sealer(KEY, START, 10**15), Opener(KEY, 10**15 + 3), PlainOpener(KEY, 10**15 + 3)
@@ -72,14 +72,14 @@ def test_a_number_counts_only_after_its_frame_was_opened(sealing, opening):
 
 
 @pytest.mark.parametrize(("sealing", "opening"), BOTH)
-def test_who_is_retired_opens_nothing(sealing, opening):
+def test_retired_opener_refuses_all_frames(sealing, opening):
     opener = opening(KEY, 0)
     opener.retire()
     assert opened(opener, sealing(KEY, START, 0).seal(b"frame")) == "sealed frame that was changed"
 
 
 @pytest.mark.parametrize("kind", dict(BOTH))
-def test_a_forked_child_seals_nothing_with_its_parents_keys(kind):
+def test_forked_child_cannot_encrypt_with_its_parents_keys(kind):
     """It would use the same numbers, and so the same nonces."""
     sealer = kind(KEY, START, 0)
     child = os.fork()

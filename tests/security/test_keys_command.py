@@ -81,7 +81,7 @@ MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_mistakes_are_said_in_one_line(mistake: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_errors_are_one_line(mistake: str, capsys: pytest.CaptureFixture[str]) -> None:
     make, command, said = MISTAKES[mistake]
     make()
     capsys.readouterr()
@@ -106,7 +106,7 @@ def test_a_group_of_the_process_may_read_keys(monkeypatch):
         read_keys(file)
 
 
-def test_a_member_needs_the_ring(capsys: pytest.CaptureFixture[str]) -> None:
+def test_member_needs_the_keyring(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["cluster", "init", "trial", "--keys"]) == 0
     file = Path("trial/cluster.toml")
     file.write_text(file.read_text().replace("cluster.keys", "../shop.keys"))

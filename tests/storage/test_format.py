@@ -43,7 +43,7 @@ def test_a_written_segment_is_read_again() -> None:
     assert closing.end == len(file)
 
 
-def test_a_frame_is_valid_only_at_its_own_place() -> None:
+def test_frame_is_valid_only_at_its_own_offset() -> None:
     file = bytes.fromhex(HEADER + FRAME)
     assert list(frames_of(file, file_seed(file) ^ 1)) == []
     shifted = file[:52] + bytes(1) + file[52:]

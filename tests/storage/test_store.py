@@ -303,7 +303,7 @@ def test_a_missing_file_is_detected(missing: str) -> None:
         opened(files)
 
 
-def test_a_file_in_the_place_of_another_is_refused() -> None:
+def test_file_under_another_files_name_is_refused() -> None:
     files = MemoryFiles()
     store = opened(files)
     write(store, [1])

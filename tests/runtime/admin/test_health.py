@@ -100,7 +100,7 @@ def cluster_of(tmp_path, protocol="adaptive", service=KV):
 
 
 @pytest.mark.thorough
-def test_no_majority_and_then_one_without_state(tmp_path, capsys):
+def test_outage_is_reported_for_no_majority_and_for_lost_state(tmp_path, capsys):
     with cluster_of(tmp_path) as cluster:
         wait_for(lambda: all_well(cluster, capsys), "a healthy cluster")
         cluster.kill(1)
@@ -113,7 +113,7 @@ def test_no_majority_and_then_one_without_state(tmp_path, capsys):
         wait_for(lambda: everyone_says(cluster, "lost_state", capsys), "all say that a majority has no state")
 
 
-def test_data_that_is_deleted_under_a_replica(tmp_path):
+def test_deleted_data_is_reported(tmp_path):
     cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(1, "adaptive", KV, durability="disk"))
     try:
         cluster.start()
@@ -125,7 +125,7 @@ def test_data_that_is_deleted_under_a_replica(tmp_path):
 
 
 @pytest.mark.thorough
-def test_an_operation_that_does_not_end(tmp_path, capsys, monkeypatch):
+def test_endless_operation_is_reported(tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=":")
     with cluster_of(tmp_path, service="endless_services:Endless") as cluster:
         with stretto.connect(cluster.file) as client, pytest.raises(stretto.StrettoError):
@@ -156,7 +156,7 @@ def cluster_on(network, tmp_path, protocol):
 
 
 @pytest.mark.thorough
-def test_nobody_hears_multicasts(network, tmp_path, capsys):
+def test_lost_multicast_is_reported(network, tmp_path, capsys):
     """As behind a switch that snoops, and that no querier asks."""
     with cluster_on(network, tmp_path, "adaptive") as cluster:
         wait_for(lambda: all_well(cluster, capsys), "a healthy cluster")
@@ -170,7 +170,7 @@ def test_nobody_hears_multicasts(network, tmp_path, capsys):
 
 
 @pytest.mark.thorough
-def test_a_member_that_receives_no_tcp_is_told_apart_from_a_dead_one(network, tmp_path):
+def test_blocked_tcp_is_distinguished_from_a_dead_member(network, tmp_path):
     def said():
         return "\n".join(text for _, text in warned(cluster.config, ask_members(cluster.config)))
 
@@ -184,7 +184,7 @@ def test_a_member_that_receives_no_tcp_is_told_apart_from_a_dead_one(network, tm
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["multipaxos", "speculative"])
-def test_operations_that_nobody_commits(network, tmp_path, capsys, protocol):
+def test_commit_stall_is_reported(network, tmp_path, capsys, protocol):
     """A firewall passes TCP between the replicas, and not UDP, so each serves as far as it knows.
 
     Speculative Paxos completes calls until the logs are full.
@@ -289,7 +289,7 @@ def test_alert_fires_only_while_its_condition_lasts(alert, metrics, tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_members_that_have_begun_separately_are_named():
+def test_separately_bootstrapped_members_are_reported():
     config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
     (kind,) = (kind for kind in KINDS if kind.name == "several_lives")
 
@@ -301,7 +301,7 @@ def test_members_that_have_begun_separately_are_named():
     assert not said("", "bb", "bb")
 
 
-def test_a_member_that_waits_with_the_data_of_another_life_is_named():
+def test_waiting_member_with_another_cluster_id_is_reported():
     config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
     (kind,) = (kind for kind in KINDS if kind.name == "several_lives")
     waiting = {"metrics": {"status": "resuming", "in_service": False, "life": "aa"}}
@@ -368,7 +368,7 @@ def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(
     assert _lacking(config)["a:0"] == "has not learned of the last membership change"
 
 
-def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeypatch):
+def test_observer_at_a_member_address_is_not_blamed_on_a_restore(monkeypatch):
     def ask(config, *_):
         if config.protocol != OBSERVER:
             raise stretto.ClusterUnavailable("replica 0 refused the request: only if the cluster was restored")

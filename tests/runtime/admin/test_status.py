@@ -45,12 +45,12 @@ def test_the_error_of_each_clock() -> None:
     assert [member["clock_error_ms"] for member in seen] == [0.2, None, None]
 
 
-def test_who_does_not_answer_has_no_role() -> None:
+def test_silent_member_has_no_role() -> None:
     seen = described(CONFIG, members({}, None, {}))
     assert {key: seen[1][key] for key in ("role", "view", "lag", "durability")} == dict.fromkeys(("role", "view", "lag", "durability"))
 
 
-def test_an_observer_that_does_not_answer_is_no_replica() -> None:
+def test_silent_observer_is_not_counted_as_a_replica() -> None:
     observed = CONFIG.observed_at(("127.0.0.1", CONFIG.replicas[0].port))
     assert observed.name_of(0) == "observer"
     (asked,) = ask_members(observed)
@@ -112,7 +112,7 @@ def test_warnings(changes: list[dict[str, Any] | None], expected: list[str]) -> 
     assert warnings(CONFIG, members(*changes)) == expected
 
 
-def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
+def test_outdated_configuration_of_a_recreated_cluster_is_reported() -> None:
     """As after a backup was restored: the members answer requests, and ignore calls."""
     previous = msgspec.structs.replace(CONFIG, epoch=Epoch(2, "11265e76ccc96f79"))
     (warning,) = warnings(previous, members({}, {"epoch": 0}, {"epoch": 1}))
@@ -162,13 +162,13 @@ def test_a_wait_for_the_disk_is_no_endless_operation(what):
     assert {kind.name for kind, _ in warned(CONFIG, members(waiting, waiting, {}))} == {"waits_for_disk", "busy"}
 
 
-def test_no_call_completes_while_the_leader_has_no_room():
+def test_no_call_completes_while_the_leaders_disk_is_full():
     full = {"disk_full": {"left_bytes": 0, "largest_request_bytes": 0}}
     assert "no_room" in {kind.name for kind, _ in warned(CONFIG, members({}, full, {}))}
     assert "no_room" not in {kind.name for kind, _ in warned(CONFIG, members(full, {}, {}))}
 
 
-def test_a_disk_without_inodes_says_so(tmp_path, monkeypatch):
+def test_inode_exhaustion_is_reported(tmp_path, monkeypatch):
     with closing(DirectoryFiles(tmp_path)) as files:
         ballast = files.ballast
     ballast.is_full, ballast.room_bytes = True, 0
@@ -187,7 +187,7 @@ def test_an_observer_with_other_keys_is_named():
     assert not list(observer_warnings(CONFIG, members(None, None, None), observers))
 
 
-def test_a_replica_does_not_answer_for_another(monkeypatch):
+def test_reply_from_the_wrong_replica_is_reported(monkeypatch):
     """An outdated record of replica 0's name leads to replica 1."""
     monkeypatch.setattr("stretto.runtime.admin.status.fetch_metrics", lambda config, index, timeout_s: {"epoch": 0, "address": index or 1})
     members = ask_members(CONFIG)

@@ -242,7 +242,7 @@ def test_a_burst_costs_one_sync_and_a_burst_without_messages_none(play: Play, sy
 
 
 @pytest.mark.thorough
-def test_on_a_slow_disk_a_sync_waits_for_what_comes_just_now(play: Play, synced: Synced, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_gathers_requests_before_a_sync(play: Play, synced: Synced, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "_LONGEST_GATHERING_NS", 2_000 * MS)
     config = local_config(1)
 
@@ -332,7 +332,7 @@ def test_only_one_process_at_a_time_can_use_a_directory(tmp_path: Path) -> None:
     Disk(tmp_path / "data", DEFINITION, config, 0).close()
 
 
-def test_times_may_change_but_not_the_values_that_records_depend_on(tmp_path: Path) -> None:
+def test_timeouts_may_change_but_not_the_settings_that_records_depend_on(tmp_path: Path) -> None:
     config = local_config(1)
     Disk(tmp_path, DEFINITION, config, 0).close()
     timeouts = msgspec.structs.replace(config.timeouts, retransmit_ms=20)
@@ -468,7 +468,7 @@ def single() -> ClusterConfig:
     return msgspec.structs.replace(config, timeouts=msgspec.structs.replace(config.timeouts, request_timeout_ms=300))
 
 
-def test_a_failed_sync_ends_the_replica_and_is_not_retried(processes: Start, single: ClusterConfig, tmp_path: Path) -> None:
+def test_failed_sync_stops_the_replica_without_a_retry(processes: Start, single: ClusterConfig, tmp_path: Path) -> None:
     counter = tmp_path / "syncs"
 
     def prepare() -> None:
@@ -490,7 +490,7 @@ def test_a_failed_sync_ends_the_replica_and_is_not_retried(processes: Start, sin
     check_all_is_there(cluster, stored)
 
 
-def test_a_failed_compaction_ends_the_replica(processes: Start, single: ClusterConfig) -> None:
+def test_failed_compaction_stops_the_replica(processes: Start, single: ClusterConfig) -> None:
     def prepare() -> None:
         fsync, left = os.fsync, 9  # the checkpoint
 
@@ -551,7 +551,7 @@ def test_an_observer_starts_again_in_a_directory_that_it_has_repaired(tmp_path):
 
 
 @pytest.mark.parametrize("became", ["nothing", "a member", "a member that died at once"])
-def test_what_an_observer_wrote_counts_only_if_it_became_a_member(became: str, tmp_path: Path) -> None:
+def test_observer_data_is_kept_only_if_it_became_a_member(became: str, tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
     disk = observers_disk(tmp_path)
     disk.begin_observing()
@@ -603,7 +603,7 @@ def test_a_directory_that_is_renamed_stays_in_use(tmp_path):
         assert not files.is_deleted()
 
 
-def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(tmp_path):
+def test_no_write_is_acknowledged_after_a_copy_replaces_the_directory(tmp_path):
     """The next start would take the copy, and lack the write."""
     data, moved = tmp_path / "data", tmp_path / "moved"
     with closing(DirectoryFiles(data)) as files:
@@ -616,7 +616,7 @@ def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(
             files.sync("1.seg")
 
 
-def test_a_copy_in_the_place_of_the_working_directory_is_noticed_too(tmp_path, monkeypatch):
+def test_replaced_working_directory_is_detected(tmp_path, monkeypatch):
     (app := tmp_path / "app").mkdir()
     monkeypatch.chdir(app)
     with closing(DirectoryFiles(Path("data"))) as files:
@@ -657,7 +657,7 @@ def test_a_deleted_directory_gets_its_ballast_again(tmp_path):
         assert (data / "ballast").stat().st_size == size
 
 
-def test_a_deleted_directory_is_made_again_unless_others_have_taken_its_place(tmp_path):
+def test_deleted_directory_is_recreated_unless_its_path_is_taken(tmp_path):
     with closing(DirectoryFiles(data := tmp_path / "data")) as files:
         files.replace("epoch", [b"a"])
         shutil.rmtree(data)

@@ -96,7 +96,7 @@ def store_until_refused(client, size):
     return stored
 
 
-def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path, monkeypatch):
+def test_partial_write_completes_when_space_is_freed(tmp_path, monkeypatch):
     """There is space for a few more bytes now and then; what is written before and after is one frame."""
     write, results = os.write, [3, None, 40, None, None, 1]
 
@@ -121,7 +121,7 @@ def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path,
     assert records_in(tmp_path) == [0, 1, 2]
 
 
-def test_the_ballast_is_allocated_in_small_pieces(tmp_path, monkeypatch):
+def test_ballast_is_allocated_in_small_chunks(tmp_path, monkeypatch):
     """Btrfs frees no part of a chunk when the file is truncated within it."""
     sizes, take = [], Ballast._take
     monkeypatch.setattr(Ballast, "_take", lambda ballast, size: sizes.append(size) or take(ballast, size))
@@ -131,7 +131,7 @@ def test_the_ballast_is_allocated_in_small_pieces(tmp_path, monkeypatch):
     assert max(sizes) < sum(sizes) / 32
 
 
-def test_a_limit_of_files_is_no_full_disk(tmp_path, monkeypatch):
+def test_open_file_limit_is_not_treated_as_a_full_disk(tmp_path, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EMFILE, "Too many open files")
 
@@ -146,7 +146,7 @@ def test_a_limit_of_files_is_no_full_disk(tmp_path, monkeypatch):
 
 
 @pytest.mark.thorough
-def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_more(small_disks):
+def test_blocked_write_happens_once_and_shutdown_ends_the_wait(small_disks):
     directory, loop = small_disks("data", 2), asyncio.new_event_loop()
     disk = opened(directory)
     disk.persist(Note(1))
@@ -171,7 +171,7 @@ def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_mo
     assert records_in(directory) == [1, 2, 3]
 
 
-def test_a_checkpoint_without_room_leaves_nothing_and_is_written_later(small_disks):
+def test_checkpoint_on_a_full_disk_is_cleaned_up_and_retried(small_disks):
     directory = small_disks("data", 4)
 
     async def run():
@@ -197,7 +197,7 @@ def test_a_checkpoint_without_room_leaves_nothing_and_is_written_later(small_dis
     assert records_in(directory) == [2, 3]
 
 
-def test_a_later_checkpoint_takes_the_place_of_one_that_had_no_room(small_disks):
+def test_later_checkpoint_supersedes_a_postponed_one(small_disks):
     """What was deleted meanwhile makes it smaller."""
     directory = small_disks("data", 4)
 
@@ -220,7 +220,7 @@ def test_a_later_checkpoint_takes_the_place_of_one_that_had_no_room(small_disks)
 
 
 @pytest.mark.thorough
-def test_a_start_waits_for_room_for_a_copy_of_the_data(small_disks):
+def test_start_waits_for_space_for_a_copy_of_the_data(small_disks):
     directory, loop = small_disks("data", 4), asyncio.new_event_loop()
     disk = opened(directory)
     disk.persist(Note(1, bytes(2_500_000)))
@@ -234,7 +234,7 @@ def test_a_start_waits_for_room_for_a_copy_of_the_data(small_disks):
     assert before == set()  # while it waited, nothing had changed
 
 
-def test_a_start_does_not_wait_for_the_room_that_its_torn_end_takes(small_disks, monkeypatch):
+def test_start_reclaims_the_space_of_a_torn_write(small_disks, monkeypatch):
     directory = small_disks("data", 4)
     with closing(asyncio.new_event_loop()) as loop, closing(opened(directory)) as disk:
         disk.persist(Note(1, bytes(100_000)))
@@ -247,7 +247,7 @@ def test_a_start_does_not_wait_for_the_room_that_its_torn_end_takes(small_disks,
     assert records_in(directory) == [1]
 
 
-def test_a_ballast_is_taken_again_when_there_is_room(small_disks, monkeypatch):
+def test_ballast_is_refilled_when_space_is_freed(small_disks, monkeypatch):
     monkeypatch.setattr("stretto.runtime.datadir.ballast._CHECKS", 2)
     directory = small_disks("data", 20)
     files = DirectoryFiles(directory)
@@ -318,7 +318,7 @@ def members(cluster):
 
 
 @pytest.mark.thorough
-def test_a_full_disk_answers_deletes_and_goes_on_without_a_restart(tmp_path, small_disks):
+def test_full_disk_accepts_deletes_and_recovers_without_a_restart(tmp_path, small_disks):
     disk = small_disks("replica-0.data", 2)
     config = local_config(1, protocol="unreplicated", durability="disk")
     cluster = Processes(config, tmp_path)
@@ -394,7 +394,7 @@ def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol
 
 
 @pytest.mark.thorough
-def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks, capsys, monkeypatch):
+def test_observer_reports_waiting_for_space(tmp_path, small_disks, capsys, monkeypatch):
     monkeypatch.setattr("stretto.replication.reconfig.members._LATE_NS", 1 << 50)  # else the member lists a silent observer for a second
     disk = small_disks("observer.data", 1)
     config = local_config(1, protocol="adaptive", durability="disk")
@@ -422,7 +422,7 @@ def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks, capsys, 
         cluster.end()
 
 
-def test_a_replica_that_waits_for_room_says_so_and_ends_in_order(tmp_path, small_disks):
+def test_replica_reports_waiting_for_space_and_stops_gracefully(tmp_path, small_disks):
     disk = small_disks("replica-0.data", 4)
     config = local_config(1, protocol="unreplicated", durability="disk", limits=Limits(max_request_bytes=1 << 20))
     cluster = Processes(config, tmp_path)

@@ -20,7 +20,7 @@ from stretto.runtime.local.cluster import in_service, loopback_config
 from waiting import wait_for
 
 
-def test_it_is_kept_and_read(tmp_path: Path) -> None:
+def test_identity_is_stored_and_read_back(tmp_path: Path) -> None:
     new = IdentityFile(tmp_path / "made" / "here", 1, 3)
     assert new.first is None
     new.keep([7, 8, 9])
@@ -43,7 +43,7 @@ def test_it_is_kept_and_read(tmp_path: Path) -> None:
         (1, 3, b"", "remove it, and start this replica again"),
     ],
 )
-def test_what_it_cannot_be_is_refused(tmp_path: Path, index: int, n: int, content: bytes | None, reason: str) -> None:
+def test_invalid_identity_file_is_refused(tmp_path: Path, index: int, n: int, content: bytes | None, reason: str) -> None:
     made = IdentityFile(tmp_path, 1, 3)
     made.keep([7, 8, 9])
     made.close()
@@ -53,7 +53,7 @@ def test_what_it_cannot_be_is_refused(tmp_path: Path, index: int, n: int, conten
         IdentityFile(tmp_path, index, n)
 
 
-def test_the_directory_of_something_else_is_refused(tmp_path: Path) -> None:
+def test_unrelated_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "log-0000000001.seg").touch()
     with pytest.raises(ConfigurationError, match=r"holds log-0000000001\.seg and no identity"):
         IdentityFile(tmp_path, 1, 3)
@@ -104,7 +104,7 @@ def units(tmp_path: Path) -> Iterator[Units]:
 
 
 @pytest.mark.thorough
-def test_the_same_line_starts_and_recovers(units: Units) -> None:
+def test_same_command_line_bootstraps_and_recovers(units: Units) -> None:
     units.start(0, 1, 2)
     wait_for(lambda: units.serve(0, 1, 2), "the first start")
     with stretto.connect(units.config) as client:
@@ -118,7 +118,7 @@ def test_the_same_line_starts_and_recovers(units: Units) -> None:
 
 
 @pytest.mark.thorough
-def test_a_majority_without_state_says_what_to_do(units: Units) -> None:
+def test_majority_without_state_reports_the_remedy(units: Units) -> None:
     units.start(0, 1, 2)
     wait_for(lambda: units.serve(0, 1, 2), "the first start")
     units.kill(0, 1, 2)
@@ -133,7 +133,7 @@ def test_a_majority_without_state_says_what_to_do(units: Units) -> None:
 
 
 @pytest.mark.thorough
-def test_one_of_another_life_ends_with_a_line(units: Units) -> None:
+def test_replica_with_another_cluster_id_exits_with_an_error(units: Units) -> None:
     units.start(0, 1, 2)
     wait_for(lambda: units.serve(0, 1, 2), "the first start")
     old = (units.directory / "data-2" / "identity").read_bytes()

@@ -26,7 +26,7 @@ ADDRESS = ("127.0.0.1", 1)
 
 
 @pytest.mark.parametrize("life", [b"same", b"restored"])
-def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_begins(cluster_id, tmp_path, monkeypatch):
+def test_records_of_another_cluster_are_discarded_before_joining(cluster_id, tmp_path, monkeypatch):
     config, record = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"), EpochBegan(1, True)
     owner = config.data_digest(), 0
     with closing(DirectoryFiles(tmp_path)) as files:
@@ -55,7 +55,7 @@ def test_the_directory_of_a_member_of_another_cluster_is_refused_at_the_start(tm
         run_replica(ADAPTIVE, north, ADDRESS, NullMachine, data=tmp_path)
 
 
-def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_joined(tmp_path, monkeypatch):
+def test_member_records_are_kept_if_the_cluster_id_mismatch_shows_only_at_the_join(tmp_path, monkeypatch):
     place = "127.0.0.1", 2
     known = LastEpoch(Membership(1, b"", b"its", (place,), (1,), 0, 9, b""), 1, None, place)
     joined = Start(membership=Membership(2, b"", b"ours", (ADDRESS,), (1,), 0, 5, b""))
@@ -77,7 +77,7 @@ def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_jo
         ("localhost", "south", "127.0.0.1", False),
     ],
 )
-def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeypatch, host, started_with, resolved, is_refused):
+def test_empty_process_at_a_previous_address_does_not_become_the_member(monkeypatch, host, started_with, resolved, is_refused):
     members = Membership(1, bytes(8), bytes(16), ((host, 1), ADDRESS, ("127.0.0.2", 1)), (1, 1, 1), 0, 5, bytes(16))
     config = msgspec.structs.replace(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore"), keys="ring").with_members(members)
     said = {"membership": msgspec.to_builtins(members), "places": [f"{started_with}:1"], "listed_endpoints": {"0": f"{resolved}:1"}}

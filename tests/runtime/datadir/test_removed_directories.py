@@ -14,13 +14,13 @@ def members(epoch, *places):
     return Membership(epoch, CONFIG.cluster_digest(), bytes(16), places, (1,) * len(places), 0, 9, bytes(16))
 
 
-def test_its_process_asks_the_members_at_their_edited_addresses():
+def test_removed_member_queries_the_edited_addresses():
     previous, edited, own = CONFIG.places
     config = CONFIG.with_members(members(1, edited))
     assert present_config(config, own, LastEpoch(members(1, previous), 1, place=own), None).places == (edited,)
 
 
-def test_a_majority_that_has_joined_again_elsewhere_is_not_started_on_it(tmp_path):
+def test_majority_that_rejoined_elsewhere_is_not_started_on_removed_directories(tmp_path):
     for index, place in enumerate(CONFIG.places):
         (data := tmp_path / f"replica-{index}.data").mkdir()
         known = members(1, CONFIG.places[0]) if index else members(2, *CONFIG.places)

@@ -61,7 +61,7 @@ def others_know(cluster: LocalCluster, index: int) -> bool:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("index", [0, 1])
-def test_one_old_copy_is_refused_and_nothing_is_lost(cluster: LocalCluster, index: int) -> None:
+def test_one_stale_directory_is_refused_without_data_loss(cluster: LocalCluster, index: int) -> None:
     put(cluster, 0, KEYS // 2)
     copy = copy_of(cluster, index)
     put(cluster, KEYS // 2, KEYS)
@@ -78,7 +78,7 @@ def test_one_old_copy_is_refused_and_nothing_is_lost(cluster: LocalCluster, inde
 
 
 @pytest.mark.thorough
-def test_all_were_down_and_the_leader_has_an_old_copy(cluster: LocalCluster) -> None:
+def test_full_restart_with_a_stale_directory_at_the_leader(cluster: LocalCluster) -> None:
     put(cluster, 0, KEYS // 2)
     copy = copy_of(cluster, 0)
     put(cluster, KEYS // 2, KEYS)
@@ -102,7 +102,7 @@ def test_all_were_down_and_the_leader_has_an_old_copy(cluster: LocalCluster) -> 
 
 
 @pytest.mark.thorough
-def test_one_start_line_serves_for_ever(cluster: LocalCluster) -> None:
+def test_one_command_line_works_for_every_restart(cluster: LocalCluster) -> None:
     put(cluster, 0, KEYS)
     for index in range(3):
         cluster.end(index)

@@ -98,7 +98,7 @@ def frame_of(config, sender, *notes):
     return Framing(config.digest(), sender, (Note,), 60_000).pack(notes)[0][0]
 
 
-def test_a_turn_ends_though_datagrams_without_messages_keep_coming():
+def test_iteration_ends_under_a_flood_of_datagrams_without_messages():
     def scenario(rig, rng):
         batches = iter([[(ENDPOINT, b"no frame")] * rig.wire.datagrams_a_call] * 500)
         rig.wire.run_iteration((lambda: next(batches, []),))
@@ -107,7 +107,7 @@ def test_a_turn_ends_though_datagrams_without_messages_keep_coming():
     both(scenario, local_config(3))
 
 
-def test_bad_datagrams_are_heard_and_refused_alike():
+def test_c_and_python_handle_bad_datagrams_alike():
     config = local_config(3)
 
     def scenario(rig, rng):
@@ -123,7 +123,7 @@ def test_bad_datagrams_are_heard_and_refused_alike():
 
 
 @pytest.mark.parametrize(("member", "multicast", "max_messages"), [(0, False, None), (0, True, 3), (None, False, 1), (None, True, None)])
-def test_the_same_bytes_leave(member, multicast, max_messages):
+def test_c_and_python_send_the_same_bytes(member, multicast, max_messages):
     """For the node itself, for many clients, for nodes without an endpoint, and of all sizes around that of a datagram."""
     config = local_config(3, multicast=multicast)
 
@@ -168,7 +168,7 @@ class Peer:
             self.heard += [frame for _, frame in opened if frame.startswith(b"St")]
 
 
-def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
+def test_c_and_python_handle_encrypted_frames_alike(tmp_path):
     """Frames come as they were sealed, changed, cut, twice, from another endpoint, in another's name, and unencrypted."""
     write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
@@ -214,7 +214,7 @@ def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, f
     assert bool(peer.heard) == may_leave == (fate != "refused")
 
 
-def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path):
+def test_only_a_stream_frame_identifies_its_connection(tmp_path):
     write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
@@ -228,7 +228,7 @@ def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path
         transport.streams.identify.assert_called_once_with(own, client.channels.node)
 
 
-def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
+def test_fast_path_runs_no_python_but_the_node(tmp_path):
     write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
@@ -271,7 +271,7 @@ def test_a_message_that_cannot_be_packed_is_a_failure_of_the_node():
     assert [type(error) for error in both(scenario, local_config(3)).failures] == [TypeError]
 
 
-def test_ctrl_c_ends_a_turn():
+def test_ctrl_c_interrupts_an_iteration():
     config = local_config(3)
 
     def interrupt(source, note):
@@ -286,7 +286,7 @@ def test_ctrl_c_ends_a_turn():
     assert not both(scenario, config).failures
 
 
-def test_a_flood_ends_a_turn():
+def test_iteration_is_bounded_under_a_flood():
     config = local_config(3)
 
     def scenario(rig, rng):
@@ -296,7 +296,7 @@ def test_a_flood_ends_a_turn():
     assert 1_024 <= len(both(scenario, config).node.got) < 1_100
 
 
-def test_nothing_is_left_of_turns_or_of_a_closed_host():
+def test_iterations_and_closed_hosts_leak_nothing():
     config = local_config(3)
     with rigged(Wire, config) as rig:
         rig.node.on_message = rig.host.send

@@ -118,7 +118,7 @@ def test_the_messages_of_one_burst_share_datagrams(play: Play) -> None:
 
 
 @pytest.mark.parametrize("input_", ["a datagram", "a stream", "a timer"])
-def test_timers_without_a_delay_fire_in_order_and_before_what_was_sent_leaves(play: Play, input_: str) -> None:
+def test_zero_delay_timers_fire_in_order_before_the_flush(play: Play, input_: str) -> None:
     async def scenario(hosting):
         node, other = hosting.replica(0), hosting.replica(1)
 
@@ -328,7 +328,7 @@ def test_a_closed_node_gets_nothing_from_a_connection_that_was_being_accepted(pl
     play(local_config(3), scenario)
 
 
-def test_the_oldest_client_is_forgotten_until_it_is_heard_again(play: Play) -> None:
+def test_oldest_client_is_evicted_until_it_sends_again(play: Play) -> None:
     async def scenario(hosting: Hosting) -> None:
         replica = hosting.replica(0)
         replica.reaction, peers = replica.port.send, replica.port.peers

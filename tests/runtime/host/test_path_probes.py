@@ -33,7 +33,7 @@ def carried(path: Path, largest: int, rounds: int) -> list[int]:
     return known
 
 
-def test_a_path_is_narrow_after_several_rounds_and_wide_after_one() -> None:
+def test_path_limit_falls_after_several_rounds_and_recovers_after_one() -> None:
     path = Path(1_472)
     assert carried(path, 1_472, 3) == [1_472] * 3
     assert not path.is_in_doubt
@@ -44,7 +44,7 @@ def test_a_path_is_narrow_after_several_rounds_and_wide_after_one() -> None:
     assert carried(path, 1_472, 1) == [1_472]
 
 
-def test_a_lost_probe_makes_no_path_narrow() -> None:
+def test_lost_probe_does_not_lower_the_path_limit() -> None:
     path = Path(16_384)
     for _ in range(20):
         assert carried(path, 1_472, 4) == [16_384] * 4
@@ -53,7 +53,7 @@ def test_a_lost_probe_makes_no_path_narrow() -> None:
 
 
 @given(st.binary(max_size=100), st.integers(0, 200))
-def test_bytes_that_are_no_probe_are_none(noise: bytes, place: int) -> None:
+def test_invalid_probe_decodes_to_none(noise: bytes, place: int) -> None:
     assert probe_in(frame_of(PROBE, 512)) == PROBE
     frame = frame_of(PROBE, 0)
     for data in (noise, frame[:5] + noise, frame[:place], frame[:place] + noise + frame[place + 1 :]):
@@ -73,7 +73,7 @@ def ticking(node: Recorder) -> Recorder:
     return node
 
 
-def test_a_setting_that_differs_is_told_on_both_sides(play: Play, caplog: pytest.LogCaptureFixture) -> None:
+def test_mismatched_setting_is_logged_on_both_sides(play: Play, caplog: pytest.LogCaptureFixture) -> None:
     config = local_config(3)
     other = msgspec.structs.replace(config, service="other:Service", limits=Limits(batch_size=7), timeouts=config.timeouts)
 
@@ -93,7 +93,7 @@ def test_a_setting_that_differs_is_told_on_both_sides(play: Play, caplog: pytest
     assert len(caplog.records) == 2, "once a minute is enough"
 
 
-def test_settings_that_may_differ_do(play: Play) -> None:
+def test_local_settings_may_differ(play: Play) -> None:
     """A client takes smaller datagrams than a replica sends, and has another name for its host."""
     config = msgspec.structs.replace(local_config(1), limits=Limits(max_datagram_bytes=16_384))
     [member] = config.replicas
@@ -116,7 +116,7 @@ def test_settings_that_may_differ_do(play: Play) -> None:
     play(config, scenario)
 
 
-def test_a_client_sends_again_as_soon_as_it_knows_that_a_path_is_narrow(play: Play) -> None:
+def test_client_retransmits_as_soon_as_the_path_limit_falls(play: Play) -> None:
     config = msgspec.structs.replace(local_config(1), limits=Limits(max_datagram_bytes=1_472))
 
     async def scenario(hosting: Hosting) -> None:
@@ -134,7 +134,7 @@ def test_a_client_sends_again_as_soon_as_it_knows_that_a_path_is_narrow(play: Pl
     play(config, scenario)
 
 
-def test_a_client_is_answered_where_its_last_probe_or_frame_came_from(play: Play) -> None:
+def test_replies_go_to_the_clients_last_source_endpoint(play: Play) -> None:
     config = local_config(1)
 
     async def scenario(hosting: Hosting) -> None:
@@ -155,7 +155,7 @@ def test_a_client_is_answered_where_its_last_probe_or_frame_came_from(play: Play
     play(config, scenario)
 
 
-def test_an_observer_that_is_taken_for_a_member_is_not_said_to_have_other_settings(play: Play, caplog: pytest.LogCaptureFixture) -> None:
+def test_observer_mistaken_for_a_member_causes_no_settings_warning(play: Play, caplog: pytest.LogCaptureFixture) -> None:
     config = local_config(3)
 
     async def scenario(hosting: Hosting) -> None:

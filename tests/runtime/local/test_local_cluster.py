@@ -80,7 +80,7 @@ def test_two_replicas_are_replaced_at_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
-def test_too_few_directories_are_no_first_start(tmp_path: Path) -> None:
+def test_missing_directories_do_not_cause_a_new_bootstrap(tmp_path: Path) -> None:
     """Two of three were deleted. What the third one has is gone, but an empty cluster does not begin by itself."""
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "speculative", NULL, durability="disk"))
     try:
@@ -126,7 +126,7 @@ def test_a_single_replica_that_sends_nothing_writes_its_deleted_directory_again(
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True], ids=["a replica dies", "Ctrl-C"])
-def test_a_first_start_that_fails_ends_no_replica_that_may_have_answered(tmp_path, is_interrupted):
+def test_failed_bootstrap_stops_no_replica_that_may_have_acknowledged_calls(tmp_path, is_interrupted):
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "adaptive", NULL))
 
     def tell(line):
@@ -144,7 +144,7 @@ def test_a_first_start_that_fails_ends_no_replica_that_may_have_answered(tmp_pat
         cluster.stop()
 
 
-def test_an_interrupted_start_leaves_a_cluster_that_another_command_has_begun(tmp_path, monkeypatch):
+def test_interrupted_start_keeps_a_cluster_that_another_command_bootstrapped(tmp_path, monkeypatch):
     cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", NULL))
 
     def suspended(*_, **__):

@@ -8,7 +8,7 @@ from stretto.core.config import Limits
 from stretto.runtime.net.send_queue import SendQueue
 
 
-def test_a_connection_may_break_just_when_it_has_room_again(play, monkeypatch):
+def test_connection_may_break_when_writing_resumes(play, monkeypatch):
     resume, broken = SendQueue.resume, []
 
     def break_and_resume(queue):

@@ -47,7 +47,7 @@ def get(connection: HTTPConnection, path: str = "/a", **headers: str) -> tuple[i
     return answer.status, answer.read()
 
 
-def test_it_answers(serve: Callable[..., WebServer]) -> None:
+def test_server_responds_to_requests(serve: Callable[..., WebServer]) -> None:
     server = serve()
     assert get(HTTPConnection("127.0.0.1", server.port)) == (200, b"/a")
     assert get(HTTPConnection("127.0.0.1", server.port), "/bug")[0] == 500
@@ -55,13 +55,13 @@ def test_it_answers(serve: Callable[..., WebServer]) -> None:
         WebServer(("127.0.0.1", server.port), page, LOG, key="http.listen")
 
 
-def test_only_who_knows_the_token_is_answered(serve: Callable[..., WebServer]) -> None:
+def test_token_is_required(serve: Callable[..., WebServer]) -> None:
     server = serve(token="right")
     asked = [{}, {"Authorization": "Bearer wrong"}, {"Authorization": "Bearer r\xefght"}, {"Authorization": "Bearer right"}]
     assert [get(HTTPConnection("127.0.0.1", server.port), **headers)[0] for headers in asked] == [401, 401, 401, 200]
 
 
-def test_it_encrypts(serve: Callable[..., WebServer], keys: tuple[str, str]) -> None:
+def test_server_supports_tls(serve: Callable[..., WebServer], keys: tuple[str, str]) -> None:
     certificate, key = keys
     server = serve(tls=tls_context("0.0.0.0", Path(certificate), Path(key), has_secret=True, insecure=False))
     with socket.create_connection(("127.0.0.1", server.port)) as silent:  # it begins no handshake, and holds nobody up
@@ -71,7 +71,7 @@ def test_it_encrypts(serve: Callable[..., WebServer], keys: tuple[str, str]) -> 
 
 
 @pytest.mark.thorough
-def test_nobody_can_occupy_it(serve: Callable[..., WebServer], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_clients_cannot_exhaust_connections(serve: Callable[..., WebServer], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.runtime.net.http_server._SILENCE_SECONDS", 3_600)
     server = serve()
     slow = [socket.create_connection(("127.0.0.1", server.port)) for _ in range(40)]
@@ -86,7 +86,7 @@ def test_nobody_can_occupy_it(serve: Callable[..., WebServer], monkeypatch: pyte
 
 
 @pytest.mark.thorough
-def test_junk_changes_nothing(serve: Callable[..., WebServer]) -> None:
+def test_server_survives_malformed_requests(serve: Callable[..., WebServer]) -> None:
     server, random = serve(), Random(1)
     junk = [b"\r\n", b"GET\r\n\r\n", b"GET / HTTP/9.9\r\n\r\n", b"POST / HTTP/1.1\r\n\r\n", b"GET " + b"a" * 70_000, b"A: b\r\n" * 200]
     for sent in [*junk, *(random.randbytes(300) for _ in range(20))]:
@@ -95,7 +95,7 @@ def test_junk_changes_nothing(serve: Callable[..., WebServer]) -> None:
     assert get(HTTPConnection("127.0.0.1", server.port, timeout=60)) == (200, b"/a")
 
 
-def test_it_answers_when_the_system_has_no_thread(serve, monkeypatch):
+def test_server_responds_when_no_thread_can_start(serve, monkeypatch):
     def refuse(*arguments):
         raise RuntimeError("can't start new thread")
 

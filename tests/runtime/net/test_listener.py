@@ -22,7 +22,7 @@ class Listener(socket.socket):
         return super().accept()
 
 
-def test_a_handshake_that_never_ends_makes_room_for_the_next_client():
+def test_stalled_handshake_is_evicted_for_the_next_client():
     async def main():
         listener, opened = Listener(), asyncio.Event()
         listener.bind(("127.0.0.1", 0))

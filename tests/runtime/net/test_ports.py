@@ -13,7 +13,7 @@ import pytest
 from stretto.runtime.net import ports
 
 
-def test_the_kernel_gives_a_free_port_to_nobody() -> None:
+def test_free_ports_are_outside_the_ephemeral_range() -> None:
     with socket.socket() as sock:
         sock.bind(("127.0.0.1", 0))
         given = sock.getsockname()[1]
@@ -23,7 +23,7 @@ def test_the_kernel_gives_a_free_port_to_nobody() -> None:
     assert max(found) < first_given <= given
 
 
-def test_two_who_look_for_ports_at_once_get_different_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_callers_get_different_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither of them listens yet."""
     [port] = ports.free_ports("127.0.0.1", 1)
     taken = [port, port + 1, port - 1]
@@ -32,7 +32,7 @@ def test_two_who_look_for_ports_at_once_get_different_ones(monkeypatch: pytest.M
     assert not {*taken} & {*ports.free_ports("127.0.0.1", 1)}
 
 
-def test_a_user_is_named() -> None:
+def test_owner_of_a_port_is_identified() -> None:
     [port] = ports.free_ports("127.0.0.1", 1)
     assert ports.user_of("127.0.0.1", port) is None
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -41,7 +41,7 @@ def test_a_user_is_named() -> None:
     assert ports.user_of("127.0.0.1", port) is None
 
 
-def test_a_process_that_is_ending_uses_no_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exiting_process_uses_no_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """For a moment it has sockets and no files."""
     (tmp_path / "net").mkdir()
     table = tmp_path / "net" / "udp"

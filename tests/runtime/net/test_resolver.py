@@ -128,7 +128,7 @@ def test_a_member_comes_back_at_another_address(cluster: LocalCluster, hosts: Ho
 
 
 @pytest.mark.thorough
-def test_an_address_that_is_written_in_the_file_changes_there(tmp_path: Path) -> None:
+def test_address_edited_in_the_file_is_adopted(tmp_path: Path) -> None:
     """The others read the file again. They need no restart, in which they would lose what they have in memory."""
     before = LocalCluster.create(tmp_path, config_of("127.0.0.10", "127.0.0.11", "127.0.0.12"))
     try:
@@ -175,7 +175,7 @@ def test_a_member_without_an_address_does_not_stop_the_others(cluster: LocalClus
 
 
 @pytest.mark.thorough
-def test_a_lookup_that_hangs_keeps_nobody_waiting(cluster: LocalCluster, hosts: Hosts) -> None:
+def test_hung_lookup_blocks_no_caller(cluster: LocalCluster, hosts: Hosts) -> None:
     """To recover, replica 1 needs the member whose name hangs; that one knows where replica 1 is, and speaks."""
     hosts.write(r2="hangs")
     done: list[bytes | None] = []
@@ -192,7 +192,7 @@ def test_a_lookup_that_hangs_keeps_nobody_waiting(cluster: LocalCluster, hosts: 
     wait_for(lambda: in_service(metrics_or_none(cluster.config, 1)), "a replica recovers")
 
 
-def test_a_name_that_means_a_loopback_address_is_refused(hosts: Hosts, tmp_path: Path) -> None:
+def test_name_that_resolves_to_loopback_is_refused(hosts: Hosts, tmp_path: Path) -> None:
     """As Debian's installer writes it: each host has its own name at 127.0.1.1."""
     hosts.write(r0="127.0.1.1", r1="192.0.2.1")
     (tmp_path / "cluster.toml").write_text(config_of(*hosts.hosts).to_toml())

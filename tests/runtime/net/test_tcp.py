@@ -185,7 +185,7 @@ def test_the_queue_for_a_slow_peer_is_bounded(play: Play) -> None:
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_frame_is_not_sent_again_while_it_is_on_its_way(play: Play) -> None:
+def test_frame_in_flight_is_not_resent(play: Play) -> None:
     config = local_config(3)
 
     async def scenario(hosting: Hosting) -> None:
@@ -370,7 +370,7 @@ def test_a_connection_that_was_reset_before_it_is_served_is_refused(play):
     play(local_config(1), scenario)
 
 
-def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play, monkeypatch):
+def test_longest_idle_connection_is_evicted_for_a_new_one(play, monkeypatch):
     """So members and operators always get one, however many programs there are."""
     monkeypatch.setattr(streams_module, "MAX_OPEN_CONNECTIONS", 3)
 
@@ -401,7 +401,7 @@ def test_connections_that_come_all_at_once_do_not_stay_beyond_the_limit(play, mo
     play(local_config(1), scenario)
 
 
-def test_a_connection_that_says_nothing_is_closed(play, monkeypatch):
+def test_silent_connection_is_closed(play, monkeypatch):
     monkeypatch.setattr(streams_module, "_IDLE_S", 0.05)
 
     async def scenario(hosting):

@@ -12,7 +12,7 @@ from waiting import wait_for
 
 
 @pytest.mark.thorough
-def test_it_goes_on_with_the_new_members_when_it_has_files_again(tmp_path, clusters):
+def test_membership_change_resumes_when_files_can_be_opened(tmp_path, clusters):
     config = loopback_config(3, "adaptive", "stretto.core.state_machine:NullMachine", http=True)
     clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
     cluster.start()

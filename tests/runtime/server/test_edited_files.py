@@ -40,7 +40,7 @@ from waiting import wait_for
         (("127.0.0.4", "127.0.0.5", "127.0.0.3"), None),
     ],
 )
-def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, hosts, refusal):
+def test_edited_addresses_that_would_cut_off_a_member_are_refused(tmp_path, hosts, refusal):
     config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
     edited = replace(config, replicas=tuple(Member(host, 7000) for host in hosts))
     names = Names(config, LocalCluster.create(tmp_path, edited).file, 0)
@@ -51,7 +51,7 @@ def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, host
 
 
 @pytest.mark.parametrize("then", ["falls silent", "speaks from the new address"])
-def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeypatch, then):
+def test_previous_address_is_kept_while_the_member_replies_there(monkeypatch, then):
     config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
     known, now_ns = Names(config).known(), 10**12
     for module in ("network_monitor", "path_probes"):
@@ -122,7 +122,7 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
                     assert "older" in encryption.problems[0]
 
 
-def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
+def test_keyring_fingerprint_covers_every_field_that_members_use():
     keyring = new_keyring()
     added, added_elsewhere = rotated(keyring)[0], rotated(keyring)[0]
     keyrings = [keyring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(keyring, "shop")]
@@ -146,7 +146,7 @@ def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkey
 
 
 @pytest.mark.thorough
-def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp_path, clusters):
+def test_http_endpoints_survive_a_missing_key_file_and_a_moved_member(tmp_path, clusters):
     write_keys(keys := tmp_path / "ring", new_keyring())
     config = replace(patient(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)), keys=str(keys))
     clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
@@ -170,7 +170,7 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
         client.execute(b"")
 
 
-def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
+def test_hung_file_system_delays_a_process_only_once(tmp_path, monkeypatch):
     write_keys(file := tmp_path / "ring", keyring := new_keyring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
     encryption, renewed = client_encryption(config, keyring), file_reload.Renewed([file], file.read_text, Mock())

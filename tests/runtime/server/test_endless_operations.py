@@ -114,7 +114,9 @@ def test_an_endless_operation_is_named_and_skipped(
 
 
 @pytest.mark.thorough
-def test_calls_that_travelled_with_it_go_on(clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_calls_batched_with_a_skipped_operation_complete(
+    clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     cluster = Cluster(clusters, tmp_path)
 
     async def program() -> list[Any]:
@@ -172,7 +174,7 @@ def test_several_endless_operations_are_skipped_one_by_one(
 
 
 @pytest.mark.thorough
-def test_mistakes_are_one_line(clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_errors_are_one_line(clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster(clusters, tmp_path)
     nothing = "no reachable replica is busy with an operation"
     for arguments, line in (([], nothing), (["1:2"], f"no replica is busy with 1:2: {nothing}")):

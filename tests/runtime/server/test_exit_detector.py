@@ -69,7 +69,7 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr(exit_detector, "_PAUSE_S", PAUSE_S)
 
 
-def test_each_end_gives_one_notice_and_a_member_that_has_not_started_none():
+def test_one_notification_per_exit_and_none_for_an_unstarted_member():
     async def scenario():
         async with watched() as member:
             for ends in range(2):
@@ -83,7 +83,7 @@ def test_each_end_gives_one_notice_and_a_member_that_has_not_started_none():
     asyncio.run(scenario())
 
 
-def test_a_listening_socket_that_closes_last_is_noticed():
+def test_exit_is_detected_if_the_listener_closes_last():
     async def scenario():
         async with watched() as member:
             member.start()
@@ -95,7 +95,7 @@ def test_a_listening_socket_that_closes_last_is_noticed():
     asyncio.run(scenario())
 
 
-def test_connections_that_are_reset_give_no_notice_and_no_storm(monkeypatch):
+def test_resets_cause_no_notification_or_reconnect_storm(monkeypatch):
     monkeypatch.setattr(exit_detector, "_PAUSE_S", 60)
 
     async def scenario():
@@ -111,7 +111,7 @@ def test_connections_that_are_reset_give_no_notice_and_no_storm(monkeypatch):
     asyncio.run(scenario())
 
 
-def test_a_connection_is_replaced_before_anybody_takes_it_for_forgotten(monkeypatch):
+def test_connection_is_renewed_before_the_idle_timeout(monkeypatch):
     monkeypatch.setattr(exit_detector, "_RENEW_S", 2 * PAUSE_S)
 
     async def scenario():
@@ -131,7 +131,7 @@ def events(cluster, index, name):
 @pytest.mark.thorough
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 @pytest.mark.parametrize("protocol", ["adaptive", "nopaxos"])
-def test_a_leader_is_replaced_where_no_timeout_would_pass(tmp_path, protocol, number):
+def test_exited_leader_is_replaced_without_waiting_for_a_timeout(tmp_path, protocol, number):
     config = loopback_config(3, protocol, "stretto.apps.kv:KeyValueStore", sequencers=2 * (protocol == "nopaxos"))
     config = replace(config, timeouts=replace(config.timeouts, leader_timeout_ms=600_000))
     cluster = LocalCluster.create(tmp_path, config)

@@ -126,7 +126,7 @@ def test_a_histogram_counts_each_duration_once() -> None:
     assert metrics["sum"] == pytest.approx(11.0001, abs=1e-6)
 
 
-def test_a_replica_tells_how_it_is(cluster: LocalCluster) -> None:
+def test_replica_serves_its_health_and_status(cluster: LocalCluster) -> None:
     assert get(cluster.config, 1, "/livez") == (200, "alive\n")
     assert get(cluster.config, 1, "/readyz") == (200, "ready\n")
     assert get(cluster.config, 1, "/other")[0] == 404
@@ -174,7 +174,7 @@ class Slow(stretto.Service):
 """
 
 
-def test_a_replica_is_alive_while_it_waits_for_room_and_loads_its_state(start_stretto, tmp_path, monkeypatch):
+def test_replica_is_live_while_it_waits_for_space_and_loads_its_state(start_stretto, tmp_path, monkeypatch):
     """A liveness probe would otherwise restart it for ever."""
     (tmp_path / "slow.py").write_text(SLOW_START)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
@@ -216,9 +216,7 @@ def test_a_replica_at_its_limit_of_threads_is_ready(start_stretto, tmp_path, mon
     assert 'stretto_warning{kind="no_majority"} 0' in get(config, 0, "/metrics")[1]
 
 
-def test_an_address_for_others_needs_a_token_and_is_encrypted(
-    start_stretto: Callable[..., Any], tmp_path: Path, keys: tuple[str, str]
-) -> None:
+def test_public_listener_uses_a_token_and_tls(start_stretto: Callable[..., Any], tmp_path: Path, keys: tuple[str, str]) -> None:
     config = patient(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore", http=True))
     assert config.http is not None
     _, port = config.http.place(config.replicas[0].port)
@@ -262,7 +260,7 @@ def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
 
 
 @pytest.mark.parametrize(("lacks", "named"), [("token", "a password or token"), ("certificate", "a certificate")])
-def test_without_them_a_replica_does_not_start(
+def test_public_listener_without_token_or_certificate_is_refused(
     tmp_path: Path, keys: tuple[str, str], lacks: str, named: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = patient(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"))
@@ -277,7 +275,7 @@ def test_without_them_a_replica_does_not_start(
 
 @pytest.mark.thorough
 @pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=4)
-def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
+def test_many_http_requests_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 
     def views() -> list[int]:
         return [state["metrics"]["view"] for state in cluster.status()]
@@ -295,7 +293,7 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize(("age_s", "is_named", "status"), [(1.5, False, 200), (40.0, False, 503), (1.5, True, 503)])
-def test_an_observer_that_has_an_old_state_or_should_be_a_member_is_not_ready(age_s, is_named, status):
+def test_observer_that_is_stale_or_should_be_a_member_is_not_ready(age_s, is_named, status):
     own = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore").observed_at(("127.0.0.1", 7000))
     metrics = {"status": "observer", "in_service": True, "age_s": age_s}
     pages = _NodeEndpoints(Mock(address=0, awaits_membership=is_named), own)
@@ -344,7 +342,7 @@ def test_the_files_name_only_metrics_that_exist() -> None:
     assert named <= {metric.name for metric in METRICS}
 
 
-def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable[..., Any], tmp_path: Path) -> None:
+def test_replica_notifies_systemd_when_ready(start_stretto: Callable[..., Any], tmp_path: Path) -> None:
     """As the unit of systemd in deploy/ starts it."""
     unit = (DEPLOY / "stretto@.service").read_text(encoding="utf-8")
     assert "\nType=notify\n" in unit

@@ -138,7 +138,7 @@ def syncs(cluster: LocalCluster) -> int:
 
 
 @pytest.mark.thorough
-def test_what_lasts_longer_than_max_operation_ms_counts_as_silent(clusters: list[LocalCluster], tmp_path: Path) -> None:
+def test_replica_busy_beyond_max_operation_ms_counts_as_silent(clusters: list[LocalCluster], tmp_path: Path) -> None:
     """The leader alone stands still, in one operation that the others finish at once."""
     timeouts = msgspec.structs.replace(TIMEOUTS, max_operation_ms=1_000)
     cluster = cluster_of(tmp_path, "adaptive", "memory", timeouts)

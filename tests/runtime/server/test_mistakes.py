@@ -40,7 +40,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCl
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("method", ["set_to_process_id", "set_to_hash", "set_to_clock"])
-def test_three_different_results_answer_nobody(cluster: LocalCluster, method: str) -> None:
+def test_call_with_three_different_results_gets_no_reply(cluster: LocalCluster, method: str) -> None:
     """Each replica has another one, so nobody can be right."""
     with stretto.connect(cluster.file) as client:
         service = client.service(Mistaken)
@@ -54,7 +54,7 @@ def test_three_different_results_answer_nobody(cluster: LocalCluster, method: st
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
-def test_the_one_that_differs_stops_and_the_others_go_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, durability: str) -> None:
+def test_diverging_replica_stops_and_the_others_continue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, durability: str) -> None:
     cluster = cluster_of(tmp_path, monkeypatch, durability)
     try:
         cluster.start()
@@ -77,7 +77,7 @@ def test_the_one_that_differs_stops_and_the_others_go_on(tmp_path: Path, monkeyp
 
 @pytest.mark.parametrize("method", ["ask_for_memory", "leave", "interrupt"])
 @pytest.mark.thorough
-def test_no_call_ends_a_replica(cluster: LocalCluster, method: str) -> None:
+def test_no_call_crashes_a_replica(cluster: LocalCluster, method: str) -> None:
     with stretto.connect(cluster.file) as client:
         service = client.service(Mistaken)
         assert service.set(7) == 7

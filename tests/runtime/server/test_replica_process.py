@@ -36,7 +36,7 @@ def single(**changes: Any) -> ClusterConfig:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_cleanly(processes: Start, number: signal.Signals) -> None:
+def test_signal_stops_the_replica_cleanly(processes: Start, number: signal.Signals) -> None:
     cluster = processes(single())
     child = cluster.children[0]
     assert child.pid is not None
@@ -75,7 +75,7 @@ def test_metrics_can_be_fetched(processes: Start) -> None:
         fetch_metrics(config, 1)
 
 
-def test_a_full_table_of_files_ends_no_replica(processes):
+def test_replica_survives_the_open_file_limit(processes):
     """A replica that cannot accept a connection goes on, and accepts connections again when it can."""
     cluster = processes(single())
     pid = cluster.children[0].pid
@@ -100,7 +100,7 @@ def refused(config: ClusterConfig, **options: Any) -> str:
     return str(caught.value)
 
 
-def test_errors_name_the_reason_why_it_cannot_start(tmp_path: Path, processes: Start) -> None:
+def test_startup_errors_give_the_reason(tmp_path: Path, processes: Start) -> None:
     config = single()
     elsewhere = msgspec.structs.replace(config, replicas=(Member("127.0.0.1", 1),))
     with pytest.raises(ConfigurationError, match="has no replica at"):
@@ -117,7 +117,7 @@ class Silent:
         raise AssertionError("this node gets no messages")
 
 
-def test_a_bug_ends_the_process_with_an_error_and_a_traceback_in_the_log(tmp_path: Path) -> None:
+def test_bug_stops_the_process_and_logs_a_traceback(tmp_path: Path) -> None:
     config = single()
 
     class Broken(Silent):

@@ -50,7 +50,7 @@ def mixed(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.thorough
-def test_without_a_replica_that_is_too_old(mixed: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_upgrade_without_an_outdated_replica(mixed: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["upgrade", "--config", str(mixed.file)]) == 1
     reason = "version 1 is active, and not all know a later one (replica 0: 2, replica 1: 2, replica 2: 1)"
     assert capsys.readouterr().err == f"stretto: {reason}\n"
@@ -76,7 +76,7 @@ def test_wrong_use_is_one_line(mixed: LocalCluster, capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.parametrize(("version", "reason"), [(2, ""), (1, "failed and changed nothing")])
-def test_an_upgrade_that_is_tried_again_is_not_judged_by_its_former_failure(monkeypatch, version, reason):
+def test_retried_upgrade_ignores_its_previous_failure(monkeypatch, version, reason):
     failed = {"status": "normal", "view": 4, "version": 1, "attempted_version": 2}
     begun = [failed | {"status": "view change", "view": 5}, failed, failed]
     answers = iter([*begun, *[failed | {"status": "sealed", "view": 5}] * 3, *[failed | {"view": 5, "version": version}] * 3])
@@ -105,7 +105,7 @@ class Tally(Service):
 
 
 @pytest.mark.thorough
-def test_an_upgrade_that_failed_is_mended_in_the_version_after_it(
+def test_failed_upgrade_is_fixed_in_the_next_version(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All replicas execute their logs again with the fixed code, and what was answered after the failure stays true."""

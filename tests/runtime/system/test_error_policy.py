@@ -37,7 +37,7 @@ def failures_of(node):
 
 
 @pytest.mark.parametrize("entry", ["message", "own message", "timer", "timer without a delay", "stream"])
-def test_a_node_that_fails_is_told_and_sends_nothing_more(play, entry):
+def test_failed_node_is_reported_and_sends_nothing_more(play, entry):
     async def scenario(hosting):
         node, other, client = hosting.replica(0), hosting.replica(1), hosting.client()
         await hosting.until(lambda: all(client.port.address in each.port.peers.endpoints for each in (node, other)))
@@ -66,7 +66,7 @@ def test_a_node_that_fails_is_told_and_sends_nothing_more(play, entry):
     play(CONFIG, scenario)
 
 
-def test_looks_at_the_network_that_fail_cost_no_timer(play, monkeypatch):
+def test_failed_network_checks_do_not_affect_timers(play, monkeypatch):
     async def scenario(hosting):
         node = hosting.replica(0)
         node.port.network_monitor.run = failing
@@ -82,7 +82,7 @@ def test_looks_at_the_network_that_fail_cost_no_timer(play, monkeypatch):
     play(CONFIG, scenario)
 
 
-def test_a_timer_for_which_the_system_has_no_room_fires_all_the_same(monkeypatch):
+def test_timer_fires_when_no_kernel_timer_is_available(monkeypatch):
     monkeypatch.setattr(timers, "Alarm", failing)
 
     async def main():
@@ -104,7 +104,7 @@ def test_a_line_that_cannot_be_logged_is_dropped(play):
     play(CONFIG, scenario)
 
 
-def test_a_change_of_the_members_is_followed_until_that_works(play):
+def test_membership_change_is_retried_until_it_succeeds(play):
     async def scenario(hosting):
         node = hosting.client()
         followed = []
@@ -123,7 +123,7 @@ def test_a_change_of_the_members_is_followed_until_that_works(play):
 
 
 @pytest.mark.parametrize("multicast", [False, True])
-def test_sockets_that_cannot_be_read_are_opened_anew(play, multicast):
+def test_unreadable_sockets_are_reopened(play, multicast):
     async def scenario(hosting):
         node, client = hosting.replica(0), hosting.client()
         endpoint = node.port.sockets.endpoint
@@ -145,7 +145,7 @@ def test_sockets_that_cannot_be_read_are_opened_anew(play, multicast):
     play(local_config(3, multicast=multicast), scenario)
 
 
-def test_sockets_for_which_the_loop_has_no_room_are_served_later(play, monkeypatch):
+def test_failed_socket_registration_is_retried(play, monkeypatch):
     async def scenario(hosting):
         loop = asyncio.get_running_loop()
         for name in ("serve", "add_reader"):
@@ -165,7 +165,7 @@ def test_sockets_for_which_the_loop_has_no_room_are_served_later(play, monkeypat
     play(CONFIG, scenario)
 
 
-def test_what_reaches_the_loop_ends_nothing_and_is_counted():
+def test_loop_exceptions_are_counted_and_not_fatal():
     async def main():
         loop = asyncio.get_running_loop()
         host = NodeHost(loop, CONFIG, (Note,), open_client_sockets(CONFIG), member=None, report=failing)
@@ -180,7 +180,7 @@ def test_what_reaches_the_loop_ends_nothing_and_is_counted():
 
 
 @pytest.mark.parametrize("part", ["setitimer", "progress"])
-def test_an_alarm_that_fails_is_no_mistake_of_the_operation_that_it_interrupts(play, monkeypatch, part):
+def test_failed_alarm_is_not_blamed_on_the_interrupted_operation(play, monkeypatch, part):
     async def scenario(hosting):
         node = hosting.replica(0)
         with Watchdog(node.port, CONFIG, lambda event, details: None):
@@ -191,7 +191,7 @@ def test_an_alarm_that_fails_is_no_mistake_of_the_operation_that_it_interrupts(p
     play(CONFIG, scenario)
 
 
-def test_sockets_that_cannot_be_opened_anew_leave_no_others_open(monkeypatch):
+def test_failed_reopen_leaks_no_sockets(monkeypatch):
     opened = open_client_sockets(CONFIG)
     made = []
     new = sockets._datagram_socket

@@ -63,7 +63,7 @@ def test_the_next_connection_uses_a_renewed_certificate(keys, request):
     assert shown[1] == shown[2] == certificate.read_text().strip()
 
 
-def test_nobody_is_asked_for_the_passphrase_of_a_key(keys, tmp_path):
+def test_key_with_a_passphrase_is_refused_without_a_prompt(keys, tmp_path):
     locked = tmp_path / "locked.pem"
     subprocess.run(["openssl", "pkey", "-in", keys[1], "-aes128", "-passout", "pass:secret", "-out", locked], check=True)
     with pytest.raises(ConfigurationError, match=r"locked\.pem: has a passphrase"):

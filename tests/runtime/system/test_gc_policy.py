@@ -70,7 +70,7 @@ def test_the_cycles_of_an_operation_are_collected(objects: int) -> None:
     assert [link() for link in links[:20]] == [None] * 20
 
 
-def test_a_state_is_not_looked_through_again_and_again() -> None:
+def test_state_is_not_scanned_repeatedly() -> None:
     """Each collection has to do with few objects, however many there are."""
     sizes: list[int] = []
     state: list[list[list[int]]] = []
@@ -93,7 +93,7 @@ def test_a_state_is_not_looked_through_again_and_again() -> None:
 
 
 @pytest.mark.thorough
-def test_objects_are_looked_through_after_so_many_messages() -> None:
+def test_message_count_triggers_a_collection() -> None:
     """Also where each operation replaces what an earlier one made, so that there are never many more objects than before."""
     made: list[list[list[int]]] = [[[number] for number in range(100)] for _ in range(1_000)]
     handled, collections = 0, []
@@ -117,7 +117,7 @@ def test_objects_are_looked_through_after_so_many_messages() -> None:
     assert max(collections) < 3_000
 
 
-def test_python_is_left_as_it_was() -> None:
+def test_gc_settings_are_restored() -> None:
     before = gc.get_threshold()
     seen = []
     play(1, lambda: seen.append(gc.get_threshold()))

@@ -34,6 +34,6 @@ def test_the_error_is_known_if_something_synchronises_the_clock(
     assert clock_error_ms() == error_ms
 
 
-def test_this_kernel_answers() -> None:
+def test_real_kernel_can_be_queried() -> None:
     error_ms = clock_error_ms()
     assert error_ms is None or error_ms >= 0

@@ -45,7 +45,7 @@ def test_a_file_that_is_moved_away_is_followed_by_a_new_one(tmp_path, failures):
     assert (events(tmp_path / "log.1"), events(file)) == (["one"], ["two"])
 
 
-def test_a_line_waits_for_nobody_and_what_is_lost_is_counted(tmp_path, failures, monkeypatch):
+def test_logging_never_blocks_and_counts_dropped_lines(tmp_path, failures, monkeypatch):
     """Nobody reads the pipe, until the end."""
     monkeypatch.setattr(logs, "_MAX_LINES", 10)
     read, write = os.pipe()
@@ -63,7 +63,7 @@ def test_a_line_waits_for_nobody_and_what_is_lost_is_counted(tmp_path, failures,
         assert said == lost
 
 
-def test_a_disk_without_room_costs_lines_and_nothing_else(tmp_path, failures, monkeypatch):
+def test_full_disk_only_drops_log_lines(tmp_path, failures, monkeypatch):
     file = tmp_path / "log"
     with logging_to(file, JsonLine(), failures) as lines:
         monkeypatch.setattr(lines, "_write", fail)
@@ -86,7 +86,7 @@ def test_a_log_that_cannot_be_opened_is_refused(tmp_path, failures):
         pass
 
 
-def test_hangups_open_the_log_again_and_end_no_replica(processes):
+def test_sighup_reopens_the_log_without_stopping_the_replica(processes):
     cluster = processes(local_config(1, protocol="unreplicated", service=NULL))
     file = cluster.log(0)
     for number in range(3):
@@ -125,7 +125,7 @@ def test_a_process_outlives_its_terminal_and_every_hangup():
     process.stdout.close()
 
 
-def test_a_line_with_half_a_character_is_json():
+def test_line_with_a_lone_surrogate_is_valid_json():
     record = logging.LogRecord("stretto", logging.INFO, "", 0, "mistake", (), None)
     record.details = {"text": "\ud800"}
     assert json.loads(JsonLine().format(record))["text"] == "\ud800"
@@ -138,7 +138,7 @@ def test_a_line_that_the_file_refuses_goes_to_standard_error(capfd):
         wait_for(lambda: told.append(capfd.readouterr().err) or "the disk is full\n" in "".join(told), "the line is there")
 
 
-def test_a_replica_without_memory_says_so_and_needs_no_traceback(caplog):
+def test_out_of_memory_is_logged_without_a_traceback(caplog):
     ended = Future()
     lifecycle.fail(ended, MemoryError())
     assert "ran out of memory" in str(ended.exception())
@@ -158,7 +158,7 @@ def test_a_named_pipe_without_a_reader_holds_up_no_start(tmp_path, capfd):
 
 
 @pytest.mark.parametrize("command", ["replica --index 0", "sequencer --index 0", "dashboard", "redis"])
-def test_a_hangup_ends_no_server_that_is_still_starting(tmp_path, command, start_stretto):
+def test_starting_server_survives_sighup(tmp_path, command, start_stretto):
     os.mkfifo(file := tmp_path / "cluster.toml")
     process = start_stretto(*command.split(), "--config", str(file))
     with file.open("w") as configuration:  # the process waits for it

@@ -79,7 +79,7 @@ def test_a_flooded_socket_starves_neither_timers_nor_callbacks_nor_streams(pair:
     assert turns >= 300
 
 
-def test_a_timer_set_in_a_turn_is_not_late(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_timer_set_in_a_socket_callback_is_not_late(pair: tuple[socket.socket, socket.socket]) -> None:
     here, there = pair
     loop = DatagramLoop()
     times: list[float] = []
@@ -99,7 +99,7 @@ def test_a_timer_set_in_a_turn_is_not_late(pair: tuple[socket.socket, socket.soc
     assert 0.02 <= times[1] - times[0] < 30
 
 
-def test_an_error_in_a_turn_goes_to_the_handler_and_the_loop_continues(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_callback_error_goes_to_the_handler_and_the_loop_continues(pair: tuple[socket.socket, socket.socket]) -> None:
     here, there = pair
     loop = DatagramLoop()
     contexts: list[dict[str, Any]] = []
@@ -120,7 +120,7 @@ def test_an_error_in_a_turn_goes_to_the_handler_and_the_loop_continues(pair: tup
     assert [str(context["exception"]) for context in contexts] == ["b'one'", "b'end'"]
 
 
-def test_each_socket_has_its_turn_until_it_is_unserved(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_each_socket_is_served_until_it_is_removed(pair: tuple[socket.socket, socket.socket]) -> None:
     loop = DatagramLoop()
     heard: list[tuple[int, bytes]] = []
     for place, sock in enumerate(pair):
@@ -134,7 +134,7 @@ def test_each_socket_has_its_turn_until_it_is_unserved(pair: tuple[socket.socket
     assert sorted(heard) == [(0, b"to here"), (1, b"to there")]
 
 
-def test_a_signal_during_a_turn_in_c_is_handled_before_the_next_wait(pair):
+def test_signal_during_a_c_callback_is_handled_before_the_next_wait(pair):
     """No Python runs between the signal and the wait, so nothing else would call its handler."""
     here, there = pair
     loop, order = DatagramLoop(), []
@@ -150,7 +150,7 @@ def test_a_signal_during_a_turn_in_c_is_handled_before_the_next_wait(pair):
     assert order == []
 
 
-def test_work_between_turns_is_done_under_a_flood_and_not_after_each_turn(pair):
+def test_hook_runs_under_a_flood_but_not_after_every_iteration(pair):
     here, there = pair
     loop, turns, looks = DatagramLoop(), [], []
 

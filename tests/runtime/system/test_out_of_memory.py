@@ -31,7 +31,7 @@ MANY_COPIES = "local s, t = string.rep('x', 1e6), {} for i = 1, 100 do t[i] = s 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("durability", "prefix", "ends"), [("disk", LIMITED, True), ("disk", (), False), ("memory", LIMITED, False)])
-def test_only_a_limited_replica_with_a_disk_ends(tmp_path, monkeypatch, durability, prefix, ends):
+def test_only_a_replica_with_a_memory_limit_and_a_disk_exits(tmp_path, monkeypatch, durability, prefix, ends):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=":")
     config = loopback_config(1, "adaptive", "mistaken_services:Mistaken", durability=durability)
     cluster = LocalCluster.create(tmp_path, config, lambda index: prefix)

@@ -21,7 +21,7 @@ def process() -> Iterator[subprocess.Popen[bytes]]:
         running.kill()
 
 
-def test_it_finds_its_process_until_that_ends(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
+def test_pid_file_finds_its_process_until_it_exits(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
     pid_file = PidFile(tmp_path / "a.pid")
     assert pid_file.pid() is None
     pid_file.write(process.pid)
@@ -77,7 +77,7 @@ def test_a_started_command_begins_only_after_it_is_recorded(tmp_path: Path, monk
         assert not (tmp_path / "began").exists()
 
 
-def test_a_python_without_functions_for_pidfds_ends_a_process(tmp_path, monkeypatch):
+def test_process_is_stopped_without_pythons_pidfd_functions(tmp_path, monkeypatch):
     monkeypatch.delattr("os.pidfd_open", raising=False)
     monkeypatch.delattr("signal.pidfd_send_signal", raising=False)
     pid_file = PidFile(tmp_path / "pid")

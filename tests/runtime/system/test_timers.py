@@ -99,7 +99,7 @@ def test_a_timer_that_is_always_set_again_does_not_fire_and_adds_no_loop_entries
     assert run(scenario).at == []
 
 
-def test_what_has_arrived_comes_before_a_late_timer_and_may_cancel_it() -> None:
+def test_pending_input_precedes_a_late_timer_and_may_cancel_it() -> None:
     async def main() -> list[str]:
         events: list[str] = []
 

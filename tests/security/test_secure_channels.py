@@ -116,7 +116,7 @@ def acquainted(wire: Wire) -> tuple[Process, Process]:
     return member, client
 
 
-def test_members_do_not_hear_what_an_observer_says_at_its_own_place(wire: Wire) -> None:
+def test_members_reject_frames_with_an_observers_keys(wire: Wire) -> None:
     """It has their keyring, and there it is member 0."""
     member, observer = wire.member(1), wire.member(0, apart(KEYRING))
     observer.say(1, b"a vote")
@@ -125,7 +125,7 @@ def test_members_do_not_hear_what_an_observer_says_at_its_own_place(wire: Wire) 
     assert [frame for _, frame in member.heard] == [b"a vote"]
 
 
-def test_an_observer_and_a_client_of_the_members_do_not_take_each_other_for_strangers(wire: Wire) -> None:
+def test_observer_and_client_of_the_members_do_not_warn_about_each_other(wire: Wire) -> None:
     """Clients learn of a new member a moment before it is one."""
     observer, client = wire.member(0, apart(KEYRING)), wire.client()
     client.say(0, b"too early")
@@ -144,7 +144,7 @@ def test_the_first_frame_arrives_after_an_introduction(wire: Wire) -> None:
     assert all(b"hello" not in sent.data and b"answer" not in sent.data for sent in wire.recorded)
 
 
-def test_everybody_hears_what_is_said_to_all(wire: Wire) -> None:
+def test_every_member_accepts_a_multicast(wire: Wire) -> None:
     members, client = [wire.member(index) for index in range(3)], wire.client()
     client.say(ALL, b"one")
     client.say(ALL, b"two")
@@ -154,7 +154,7 @@ def test_everybody_hears_what_is_said_to_all(wire: Wire) -> None:
     assert len(wire.frames()[3].data) == len(b"one") + OVERHEAD_BYTES
 
 
-def test_a_frame_counts_once_in_any_order(wire: Wire) -> None:
+def test_frame_is_accepted_once_in_any_order(wire: Wire) -> None:
     member, client = acquainted(wire)
     sealed = [data for number in range(50) for data in client.channels.seal(0, [b"%d" % number])]
     wire.random.shuffle(sealed)
@@ -164,7 +164,7 @@ def test_a_frame_counts_once_in_any_order(wire: Wire) -> None:
     assert member.refused.count("sealed frame that came before") == 50
 
 
-def test_of_very_many_late_frames_the_oldest_are_lost(wire: Wire) -> None:
+def test_frames_behind_the_replay_window_are_dropped(wire: Wire) -> None:
     member, client = acquainted(wire)
     sealed = client.channels.seal(0, [b"%d" % number for number in range(3_000)])
     for data in sealed[1::2] + sealed[::2]:
@@ -173,7 +173,7 @@ def test_of_very_many_late_frames_the_oldest_are_lost(wire: Wire) -> None:
     assert late == list(range(3_000 - 2 * 1_024, 3_000, 2))
 
 
-def test_no_changed_byte_is_heard(wire: Wire) -> None:
+def test_any_modified_byte_is_rejected(wire: Wire) -> None:
     member, client = acquainted(wire)
     (sealed,) = client.channels.seal(0, [b"to be changed"])
     for place in range(len(sealed)):
@@ -186,7 +186,7 @@ def test_no_changed_byte_is_heard(wire: Wire) -> None:
     assert member.heard[1:] == [(1_000, b"to be changed")]
 
 
-def test_a_record_is_worth_nothing(wire: Wire) -> None:
+def test_replayed_frames_are_rejected(wire: Wire) -> None:
     """Neither at once, nor to others, nor after either end has restarted, nor in a cluster that has other keys."""
     member, client = acquainted(wire)
     recorded = list(wire.recorded)
@@ -207,7 +207,7 @@ def test_a_record_is_worth_nothing(wire: Wire) -> None:
     play(wire.member(0))
 
 
-def test_a_client_is_heard_again_after_the_member_began_anew(wire: Wire) -> None:
+def test_client_is_accepted_again_after_the_member_restarts(wire: Wire) -> None:
     _, client = acquainted(wire)
     again = wire.member(0)
     client.say(0, b"still there")
@@ -216,7 +216,7 @@ def test_a_client_is_heard_again_after_the_member_began_anew(wire: Wire) -> None
     assert client.heard[-1] == (100, b"yes")
 
 
-def test_what_one_member_said_to_another_is_not_heard_by_a_third(wire: Wire) -> None:
+def test_third_member_cannot_decrypt_a_unicast(wire: Wire) -> None:
     one, other, third = (wire.member(index) for index in range(3))
     for receiver in (1, 2):
         one.say(receiver, b"hello")
@@ -227,7 +227,7 @@ def test_what_one_member_said_to_another_is_not_heard_by_a_third(wire: Wire) -> 
     assert len(other.heard) == 2
 
 
-def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
+def test_client_cannot_impersonate_another_client_or_a_member(wire: Wire) -> None:
     member, alice = acquainted(wire)
     eve = wire.client(client_key(KEYRING, Role.WRITER, "eve"), 2_000)
     eve.say(0, b"eve")
@@ -268,7 +268,7 @@ def test_a_frame_names_the_sender_whose_key_it_has(wire: Wire) -> None:
     assert len(member.heard) == 1
 
 
-def test_a_key_never_seals_two_frames_with_one_number(wire: Wire) -> None:
+def test_nonce_is_never_reused_with_one_key(wire: Wire) -> None:
     """Not even if a client comes back that was forgotten, or that had another key meanwhile."""
     member, client = acquainted(wire)
     [before] = member.channels.seal(client.channels.node, [b"before"])
@@ -283,7 +283,7 @@ def test_a_key_never_seals_two_frames_with_one_number(wire: Wire) -> None:
     assert after[START_BYTES:HEADER_BYTES] > before[START_BYTES:HEADER_BYTES]
 
 
-def test_introductions_make_no_sense(wire: Wire) -> None:
+def test_malformed_introductions_are_rejected(wire: Wire) -> None:
     """Whatever an unknown process says of itself, it is rejected, and nothing raises."""
     member, liar = wire.member(0), wire.client()
     for name in ("9" * 5_000, "-1", "01", "3", ""):
@@ -292,7 +292,7 @@ def test_introductions_make_no_sense(wire: Wire) -> None:
     assert member.heard == []
 
 
-def test_what_a_client_said_is_not_reflected_to_it(wire: Wire) -> None:
+def test_reflected_frames_are_rejected(wire: Wire) -> None:
     _, client = acquainted(wire)
     known = len(client.heard)
     for place, _, data in list(wire.recorded):
@@ -311,7 +311,7 @@ def test_the_role_is_part_of_the_address() -> None:
         assert node < 1 << 62
 
 
-def test_a_new_place_counts_after_an_answer_from_there(wire: Wire) -> None:
+def test_new_endpoint_is_adopted_after_a_handshake_from_there(wire: Wire) -> None:
     member, client = acquainted(wire)
     (sealed,) = client.channels.seal(0, [b"caught"])
     wire.processes[6_666] = eve = wire.client(client_key(KEYRING, Role.WRITER, "eve"), 6_666)
@@ -375,7 +375,7 @@ def test_a_member_whose_index_is_gone_is_not_told_to_change_its_key(wire: Wire) 
         assert "the members have changed" in process.warnings[0]
 
 
-def test_members_with_neighbouring_steps_of_a_rotation_hear_each_other() -> None:
+def test_members_one_rotation_step_apart_accept_each_other() -> None:
     keyrings = [KEYRING]
     for _ in range(3):
         keyrings.append(rotated(keyrings[-1])[0])
@@ -388,7 +388,7 @@ def test_members_with_neighbouring_steps_of_a_rotation_hear_each_other() -> None
             assert member.heard == [(other.here, b"hello")]
 
 
-def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
+def test_second_process_of_a_member_replaces_the_first(wire: Wire) -> None:
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
     again = of_cluster(wire, b"ours", 0, 200)
@@ -409,7 +409,7 @@ def test_when_the_members_change_another_process_is_expected_once(wire):
     assert "has been replaced as member 0" in other.warnings[0]
 
 
-def test_junk_is_bounded(wire: Wire) -> None:
+def test_replies_to_unknown_senders_are_rate_limited(wire: Wire) -> None:
     """Unknown names get no more replies than the budget allows, and leave nothing behind."""
     member, client = acquainted(wire)
     sent = len(wire.recorded)
@@ -426,7 +426,7 @@ def test_junk_is_bounded(wire: Wire) -> None:
     assert member.heard[-1] == (1_001, b"hello")
 
 
-def test_a_thread_beside_the_node_never_repeats_a_number(wire: Wire) -> None:
+def test_concurrent_threads_never_repeat_a_nonce(wire: Wire) -> None:
     from concurrent.futures import ThreadPoolExecutor
 
     member = wire.member(0)
@@ -469,7 +469,7 @@ def knock(wire, process, node, seconds):
 
 
 @pytest.mark.parametrize("trial_is_first", [False, True])
-def test_a_client_does_not_hear_a_restored_copy_with_the_same_keys(wire, trial_is_first):
+def test_client_rejects_a_restored_copy_with_the_same_keys(wire, trial_is_first):
     client = wire.client()
     running = [of_cluster(wire, b"running", index) for index in range(3)]
     trial = [of_cluster(wire, b"trial", index, 200 + index) for index in range(3)]
@@ -488,7 +488,7 @@ def test_a_client_follows_a_move_that_one_listed_member_vouches_for(wire):
     assert client.endpoints[2] == 202
 
 
-def test_a_client_drops_a_trial_on_a_former_machine_when_it_knows_better(wire):
+def test_client_drops_a_trial_restore_once_it_knows_the_cluster_id(wire):
     client = wire.client()
     trial = [of_cluster(wire, b"trial", 2), of_cluster(wire, b"trial", 1, 201)]
     assert all(says_to(member, client, b"from %d" % member.here) for member in trial)
@@ -497,20 +497,20 @@ def test_a_client_drops_a_trial_on_a_former_machine_when_it_knows_better(wire):
     assert not says_to(trial[1], client, b"again")
 
 
-def test_a_client_goes_on_with_a_cluster_that_has_begun_anew(wire):
+def test_client_follows_a_recreated_cluster(wire):
     client = wire.client()
     for cluster_id in (b"former", b"new"):
         assert all(says_to(of_cluster(wire, cluster_id, index), client, cluster_id + b"%d" % index) for index in range(3))
     assert says_to(of_cluster(wire, b"new", 2, 202), client, b"moved")
 
 
-def test_a_replica_never_hears_another_life_from_another_place(wire):
+def test_replica_rejects_another_cluster_id_from_an_unlisted_endpoint(wire):
     member = of_cluster(wire, b"running", 0)
     knock(wire, of_cluster(wire, b"trial", 1, 201), 0, seconds=5)
     assert (member.heard, member.endpoints[1]) == ([], 101)
 
 
-def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wire):
+def test_empty_member_moves_after_its_previous_process_falls_silent(wire):
     member, previous = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1)
     previous.say(0, b"here")
     new = wire.member(1, place=201)
@@ -548,14 +548,14 @@ def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its
     assert not places.unlisted(wire.now_ns + 5 * SECOND_NS)
 
 
-def test_a_restart_at_the_same_place_is_heard_at_once(wire):
+def test_restart_at_the_same_endpoint_is_accepted_at_once(wire):
     member = of_cluster(wire, b"running", 0)
     of_cluster(wire, b"running", 1, 201).say(0, b"moved")
     wire.member(1, place=201).say(0, b"without state")
     assert member.heard == [(201, b"moved"), (201, b"without state")]
 
 
-def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
+def test_bootstrap_continues_at_unlisted_endpoints(wire):
     first, second = wire.member(0), wire.member(1, place=201)
     second.say(0, b"blank")
     second.channels.set_cluster_id(b"new")
@@ -565,7 +565,7 @@ def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
     assert first.heard == [(201, b"blank"), (201, b"in service"), (201, b"both")]
 
 
-def test_the_life_outlasts_a_change_of_the_members_and_of_the_keys(wire):
+def test_cluster_id_survives_membership_and_key_changes(wire):
     client = wire.client()
     assert says_to(of_cluster(wire, b"running", 0), client, b"listed")
     client.channels.follow(3, 0)
@@ -576,7 +576,7 @@ def test_the_life_outlasts_a_change_of_the_members_and_of_the_keys(wire):
     assert says_to(of_cluster(wire, b"running", 0, 300), client, b"moved")
 
 
-def test_a_removed_member_does_not_take_the_place_of_the_one_that_has_its_index_now(wire):
+def test_removed_member_does_not_displace_the_new_owner_of_its_index(wire):
     member, heir, removed = of_cluster(wire, b"running", 0), of_cluster(wire, b"running", 1), of_cluster(wire, b"running", 1, 201)
     member.channels.follow(3, 1)
     heir.say(0, b"behind, but listed")
