@@ -133,7 +133,7 @@ def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch,
     assert deposed_leaders(parse(tomllib.loads(TABLES))) == former
 
 
-SILENCE = "no member (listed in .* )?(answers|replies)|no process waits at|nothing is heard of|hears no majority|no follower is ready"
+SILENCE = "no member (listed in .* )?(answers|replies)|no process waits at|does not respond|cannot reach a majority|no follower is ready"
 
 
 class Machines:

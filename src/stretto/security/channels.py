@@ -143,7 +143,7 @@ class _Peer:
     def __init__(self, node: Address, endpoint: int, secret: bytes, instance: bytes, numbers: Sequence[int]) -> None:
         self.node = node
         self.name = node.to_bytes(8, "big")  # as frames have it
-        self.place = endpoint
+        self.place = endpoint  # `_io_loop.c` reads the endpoint by this name
         self.secret = secret
         self.instance = instance
         self.numbers = numbers

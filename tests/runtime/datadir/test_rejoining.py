@@ -25,7 +25,7 @@ from stretto.storage.store import Store
 ADDRESS = ("127.0.0.1", 1)
 
 
-@pytest.mark.parametrize("life", [b"same", b"restored"])
+@pytest.mark.parametrize("cluster_id", [b"same", b"restored"])
 def test_records_of_another_cluster_are_discarded_before_joining(cluster_id, tmp_path, monkeypatch):
     config, record = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"), EpochBegan(1, True)
     owner = config.data_digest(), 0

@@ -190,7 +190,7 @@ class Ballast:
             elif failure in NO_SPACE:
                 os.ftruncate(descriptor, self._size)
             else:
-                self._reserve = 0  # this file system reserves no free space
+                self._reserve = 0  # this file system cannot preallocate
             return not failure
         except OSError:
             return False

@@ -27,7 +27,7 @@ from stretto.storage.files import NoSpace
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
-"""The maximum number of bytes that one call receives, though always space for eight datagrams.
+"""The maximum number of bytes that one call receives, unless eight datagrams need more.
 
 The limit matters because a batch is handled whole.
 """

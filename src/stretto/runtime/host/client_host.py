@@ -33,6 +33,7 @@ class ReplaceableClient(Protocol):
     """A client node that can replace another; see `stretto.replication.clients.session_client.SessionClient`."""
 
     life: int
+    """The cluster tag; 0 if unknown."""
     followed: Any
 
     @property
@@ -60,6 +61,7 @@ class ClientState:
     names: Names | None = None
     keys: Keys | None = None
     life: int = 0
+    """The cluster tag; 0 if unknown."""
     followed: Any = None
     """The node's record of membership changes."""
     members_cluster_id: bytes = b""

@@ -106,10 +106,10 @@ class Peers:
         """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
         for address, source in self.unknown_senders.items():
             if self._previous_unknown_senders.get(address) == source != self.endpoints[address]:
-                member, place = self.config.name_of(address), text_of(self.endpoints[address])
+                member, listed = self.config.name_of(address), text_of(self.endpoints[address])
                 self._failures.warn(
                     f"stranger {address}",
-                    f"ignoring {text_of(source)}, which claims to be {member}: the configuration has that member at {place}. Either its"
+                    f"ignoring {text_of(source)}, which claims to be {member}: the configuration has that member at {listed}. Either its"
                     " host is out of date here, or another cluster has the same name and multicast group",
                 )
         self._previous_unknown_senders, self.unknown_senders = self.unknown_senders, {}

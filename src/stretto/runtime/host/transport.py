@@ -281,7 +281,7 @@ class Transport:
         return self._admin_frames if self.encryption is None else self.encryption.admin_frames
 
     def admin_request_in(self, asked: bytes) -> AdminRequest | None:
-        """The request in a frame that begins like one; None if it is refused."""
+        """Decode an admin request; None if it is refused."""
         try:
             return self.admin_frames.read(asked)
         except Refused as refused:

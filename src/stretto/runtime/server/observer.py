@@ -43,7 +43,7 @@ _Joined: TypeAlias = tuple[Membership, int | None] | None
 
 @dataclass(frozen=True)
 class Observer:
-    """The observer at `place`. It shares `failures`, `exit_detector` and its HTTP endpoints with the member that it may become."""
+    """The observer at the address `place`. It shares `failures`, `exit_detector` and `show` with the member that it may become."""
 
     definition: ProtocolDefinition
     machine_factory: Callable[[], StateMachine]
