@@ -71,7 +71,7 @@ MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {
     "a client's key": (
         lambda: None,
         ["rotate", "--ring", "shop.keys"],
-        "is the key of the client 'shop'; here",
+        "is the key of the client 'shop'; use the members' keyring",
     ),
     "a name that is none": (lambda: None, ["client", "../x"], "'../x' is not a valid name; use up to 64 letters, digits and . _ @ -"),
     "the operator": (lambda: None, ["revoke", "operator"], "'operator' stands for all holders of the keyring"),

@@ -172,7 +172,9 @@ def test_observer_mistaken_for_a_member_causes_no_settings_warning(play: Play, c
 def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     config, asked = local_config(1), []
     monkeypatch.setattr("stretto.runtime.host.network_monitor._SILENCE_NS", 1 << 62)
-    monkeypatch.setattr("stretto.runtime.host.network_monitor.NetworkMonitor.discover_members", lambda _, endpoints: asked.extend(endpoints))
+    monkeypatch.setattr(
+        "stretto.runtime.host.network_monitor.NetworkMonitor.discover_members", lambda _, endpoints: asked.extend(endpoints)
+    )
 
     async def scenario(hosting: Hosting) -> None:
         hosting.replica(0)
@@ -185,7 +187,9 @@ def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(
 
 def test_probe_of_a_later_epoch_with_the_same_index_is_no_echo(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     config, asked = local_config(1), []
-    monkeypatch.setattr("stretto.runtime.host.network_monitor.NetworkMonitor.discover_members", lambda _, endpoints: asked.extend(endpoints))
+    monkeypatch.setattr(
+        "stretto.runtime.host.network_monitor.NetworkMonitor.discover_members", lambda _, endpoints: asked.extend(endpoints)
+    )
 
     async def scenario(hosting: Hosting) -> None:
         probing, source = hosting.replica(0).port.network_monitor.probing, endpoint_to_int(("127.0.0.9", 1))
