@@ -1,4 +1,4 @@
-"""Three machines as docs/how-to/deploy.md sets them up, and a fourth from which a stranger attacks what it hears of them."""
+"""Three machines as docs/how-to/deploy.md sets them up, and a fourth from which an outsider replays their traffic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from stretto.runtime.local.cluster import LocalCluster
 GROUP, PORT = "239.83.84.1", 7_100
 
 
-def test_a_stranger_on_the_network_achieves_nothing(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outsider_on_the_network_achieves_nothing(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     members = tuple(Member(host_address(index), 7_000) for index in range(3))
     timeouts = Timeouts(request_timeout_ms=60_000)
@@ -50,7 +50,7 @@ def test_a_stranger_on_the_network_achieves_nothing(network: Network, tmp_path: 
 
 
 def listener() -> socket.socket:
-    """A socket that hears all multicasts to the group, as every machine of the network can."""
+    """A socket that receives all multicasts to the group, as every machine of the network can."""
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     sock.bind((GROUP, PORT))
@@ -78,7 +78,7 @@ def overheard(sock: socket.socket) -> list[bytes]:
 
 
 def attack(recorded: list[bytes], members: tuple[Member, ...]) -> None:
-    """Send it all again, also changed, to the members and to the group, from another place."""
+    """Send it all again, also changed, to the members and to the group, from another address."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}", file=sys.stderr)
     rng = random.Random(seed)

@@ -88,7 +88,7 @@ def test_missing_directories_do_not_cause_a_new_bootstrap(tmp_path: Path) -> Non
         cluster.stop()
         for index in (0, 1):
             shutil.rmtree(cluster.data[index])
-        with pytest.raises(ClusterFailure, match="a majority of the replicas has no state, and nothing begins: replica 2 has state"):
+        with pytest.raises(ClusterFailure, match="a majority of the replicas has no state, and cannot bootstrap: replica 2 has state"):
             cluster.start()
         assert [cluster.state(index) for index in range(2)] == ["stopped"] * 2, "they were started in vain"
     finally:

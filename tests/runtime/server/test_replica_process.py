@@ -65,7 +65,7 @@ def test_metrics_can_be_fetched(processes: Start) -> None:
         assert 0 < metrics["uptime_s"] < 600
     with pytest.raises(ClusterUnavailable, match="runs with another configuration"):
         fetch_metrics(msgspec.structs.replace(config, service="a:B"), 0)
-    with pytest.raises(ClusterUnavailable, match=r"if the cluster was restored or begins anew, remove \[epoch\]"):
+    with pytest.raises(ClusterUnavailable, match=r"if the cluster was re-created with a file without \[epoch\]"):
         fetch_metrics(msgspec.structs.replace(config, epoch=Epoch(1, "0123456789abcdef")), 0)
     with pytest.raises(ConfigurationError, match="there is no replica 3"):
         fetch_metrics(config, 3)
