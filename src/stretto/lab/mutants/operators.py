@@ -92,8 +92,8 @@ MUTANTS = (
         "two-starts-with-one-number",
         "No two views admit different starts of a replica that took the same number",
         "stretto.core.incarnations",
-        "if is_tie else max(known, heard)",
-        "if False else max(known, heard)",
+        "if is_tie else max(known, received)",
+        "if False else max(known, received)",
         scenario("test_recovery.py::test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_served"),
     ),
     Mutant(

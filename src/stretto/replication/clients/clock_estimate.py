@@ -202,10 +202,10 @@ class ClientClock:
             self.wait_ns = max(0, max_ns - self.offset_ns - _BEHIND_NS)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
-    def follow(self, n: int, cluster_tag: bytes) -> None:
+    def follow(self, n: int, cluster_id: bytes) -> None:
         """Switch to the `n` members of a new epoch of this cluster."""
         self.n = self.reported_n = n
-        self._n_by_cluster = {cluster_tag_of(cluster_tag): n} if self._has_clock else None
+        self._n_by_cluster = {cluster_tag_of(cluster_id): n} if self._has_clock else None
         if self._bound is not None:
             self._bound.follow(n)
 

@@ -151,12 +151,12 @@ class Events(Part):
         """The kept events, for a final checkpoint."""
         return EventHistory(self.start, tuple(self.history))
 
-    def tell(self, news: CommitBatch) -> None:
+    def tell(self, batch: CommitBatch) -> None:
         """Keep and send newly committed events, and hasten the commit of those that a subscriber waits for."""
-        if news.installed:
-            self.forget(news.installed, news.events)
-        elif news.events:
-            self.take(news.events)
+        if batch.installed:
+            self.forget(batch.installed, batch.events)
+        elif batch.events:
+            self.take(batch.events)
         self._hasten_if_wanted()
 
     def _hasten_if_wanted(self) -> None:

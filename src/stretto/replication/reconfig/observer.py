@@ -370,10 +370,10 @@ class Reads:
         else:
             handler(source, message)
 
-    def tell(self, news: CommitBatch) -> None:
+    def tell(self, batch: CommitBatch) -> None:
         """Send events to the subscribers. After a checkpoint, stop keeping entries for fetchers that have gone silent."""
-        self._events.tell(news)
-        if news.checkpoint:
+        self._events.tell(batch)
+        if batch.checkpoint:
             self._transfer.on_checkpoint()
 
     def on_timer(self, name: str) -> None:

@@ -68,9 +68,9 @@ class Skipping(Part):
         if self.group.accepting and self.shared.wish is None:  # otherwise they wait for the new view
             self.pending.accept_all()
 
-    def tell(self, news: CommitBatch) -> None:
+    def tell(self, batch: CommitBatch) -> None:
         """Settle the requests that committed configurations have skipped."""
-        for session, number in news.skipped:
+        for session, number in batch.skipped:
             self._settle(session, number)
 
     def _settle(self, session: int, number: int) -> None:

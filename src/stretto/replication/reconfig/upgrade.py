@@ -217,13 +217,13 @@ class Versions(Part):
             return active, f"version {active} is active, and not all know a later one ({codes})"
         return version, ""
 
-    def tell(self, news: CommitBatch) -> None:
+    def tell(self, batch: CommitBatch) -> None:
         """Report the committed configurations. Stop if our code is too old for one."""
-        if news.newer_version:
+        if batch.newer_version:
             assert self._machine is not None
             code_version = self._machine.code_version
-            self.port.stop(f"version {news.newer_version} of the service is active, and this replica's code is of version {code_version}")
-        for result in news.configured:
+            self.port.stop(f"version {batch.newer_version} of the service is active, and this replica's code is of version {code_version}")
+        for result in batch.configured:
             self._report(result)
 
     def _report(self, result: bytes) -> None:

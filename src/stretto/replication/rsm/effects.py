@@ -82,8 +82,8 @@ class Effects:
 
     def truncate(self, position: int) -> None:
         """Forget the results, times and outcomes after `position`, whose entries have been undone."""
-        for index in range(self.log.start + len(self.results), position, -1):
-            self.times.pop(index, None)
+        for at in range(self.log.start + len(self.results), position, -1):
+            self.times.pop(at, None)
         del self.results[position - self.log.start :]
         while self.outcomes[-1][0] > position:
             self.outcomes.pop()
@@ -97,8 +97,8 @@ class Effects:
         """Forget the entries up to `position`, which becomes the log's start."""
         start, outcome, time_ns = self.log.start, self.outcome_at(position), self.time_at(position)
         self.outcomes = [(position, outcome), *(known for known in self.outcomes if known[0] > position)]
-        for index in range(start, position):
-            self.times.pop(index, None)
+        for at in range(start, position):
+            self.times.pop(at, None)
         self.times[position] = time_ns
         for items in (self.results, self.machine_undos, self.session_undos):
             del items[: position - start]
@@ -120,13 +120,13 @@ class Effects:
             record = sessions.record_for(request)
             if record is not None:
                 numbers[slot(request)] = record.number
-        for index in range(log.last, position, -1):
-            undo = self.session_undos[index - log.start - 1]
+        for at in range(log.last, position, -1):
+            undo = self.session_undos[at - log.start - 1]
             if isinstance(undo, SessionRecord):
-                numbers[slot(log.entry_at(index))] = undo.number
+                numbers[slot(log.entry_at(at))] = undo.number
             elif undo is not None:
-                numbers.pop((session_name(cluster_id, log.hash_at(index)), 0), None)
-                numbers.pop(slot(log.entry_at(index)), None)
+                numbers.pop((session_name(cluster_id, log.hash_at(at)), 0), None)
+                numbers.pop(slot(log.entry_at(at)), None)
                 for session, dropped in undo:
                     numbers[session, 0] = dropped.number
                     numbers[OPEN_SESSION, dropped.opening.nonce] = dropped.opening.nonce
