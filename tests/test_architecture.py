@@ -56,7 +56,7 @@ IMPURE_MODULES = {
     "selectors",
     "ssl",
     "http",
-    "urllib",
+    "urllib.request",
     "signal",
     "subprocess",
     "multiprocessing",

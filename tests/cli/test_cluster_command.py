@@ -21,12 +21,13 @@ import msgspec
 import pytest
 
 from forks import forked, use_forks
-from stretto.cli.call import _as_json, _value
+from stretto.cli.call import _value
 from stretto.cli.main import run
 from stretto.cli.output import print_table
 from stretto.core.config import load_config
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports
+from stretto.services.values.json import to_json
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("cluster")
@@ -171,12 +172,12 @@ def test_text_for_a_bytearray_is_not_read_as_base64():
 
 
 def test_a_result_as_json_may_have_any_keys():
-    assert json.loads(_as_json([{(1, "a"): {True: 2, None: 3}}])) == {"result": [{'[1, "a"]': {"true": 2, "null": 3}}]}
+    assert json.loads(to_json({"result": [{(1, "a"): {True: 2, None: 3}}]})) == {"result": [{'[1, "a"]': {"true": 2, "null": 3}}]}
 
 
 def test_json_result_keeps_infinities():
     result = (float("inf"), b"\xff", {1: Order("th\xe9")}, Decimal("1.10"))
-    assert _as_json(result) == '{"result":[Infinity,"/w==",{"1":{"item":"th\xe9","count":1}},"1.10"]}'
+    assert to_json({"result": result}) == '{"result":[Infinity,"/w==",{"1":{"item":"th\xe9","count":1}},"1.10"]}'
 
 
 def test_a_single_replica_is_not_told_to_restart_for_another_durability(tmp_path, capsys, monkeypatch):
