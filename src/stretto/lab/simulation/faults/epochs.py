@@ -32,7 +32,7 @@ class NoNews(Fault):
     needs_no_sequencer = True
 
     def begin(self) -> dict[str, Any] | None:
-        """Drop the replys."""
+        """Drop the replies."""
         if self.targets.members is None:
             return None
         self.targets.members.replies_to_hosts = False
