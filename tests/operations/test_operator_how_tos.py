@@ -153,15 +153,16 @@ def test_replace_restore_and_skip_on_one_machine(one_machine):
     machines.run("stretto cluster init --service endless_services:Endless --durability disk", "stretto cluster up", "stretto call add 5")
 
     old = load_config(machines.directory / "cluster.toml").replicas[1]
-    new = machines.start(1, *commands("replace-a-member#On one machine"))
-    _, wait, replace, _, _, status = commands("replace-a-member#Replace a member")
-    replace = replace.replace("10.0.0.2:7000", f"{old.host}:{old.port}").replace("10.0.0.4:7000", "127.0.0.1:7004")
-    assert "127.0.0.1:7004" in machines.run(wait.replace("10.0.0.4", "127.0.0.1:7004"), replace, status)
+    start, wait, replace, up, status = commands("replace-a-member#On one machine")
+    new = machines.start(1, start)
+    machines.run(wait, replace.replace("127.0.0.1:7002", f"{old.host}:{old.port}"))
+    new.terminate()
+    new.communicate(timeout=60)
+    assert "127.0.0.1:7004" in machines.run(up, status)
+    shutil.rmtree(machines.directory / "new.data")
 
     machines.follow("back-up")
     machines.run("stretto call add 1")
-    new.terminate()
-    new.communicate(timeout=60)
     machines.follow("restore#On one machine")
 
     machines.start(1, "stretto call wait")
