@@ -35,7 +35,7 @@ def changes(former, present):
 
 @pytest.mark.parametrize("release", UNDERSTOOD)
 def test_messages_only_gain_optional_fields_at_the_end(release):
-    present = layouts.messages()
+    present = json.loads(json.dumps(layouts.messages()))  # as recorded: a tuple default becomes a list
     found = {name: list(changes(former, present.get(name))) for name, former in release["messages"].items()}
     assert {name: reasons for name, reasons in found.items() if reasons} == {}
 
