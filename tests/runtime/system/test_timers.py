@@ -60,19 +60,19 @@ def test_setting_a_timer_again_replaces_it() -> None:
     def scenario(timers: Timers, fired: Fired) -> None:
         for delays in ((5, 40), (60, 10), (5, 50, 20), (5, None), (5, None, 30), (30, None, 10)):
             name = str(delays)
+            settings[name] = time.monotonic_ns() + (delays[-1] or 0) * MS
             for delay in delays:
                 if delay is None:
                     timers.cancel(name)
                 else:
                     timers.set(name, delay * MS)
-            settings[name] = time.monotonic_ns() + (delays[-1] or 0) * MS
 
     fired = run(scenario)
     expected = sorted(settings, key=lambda name: settings[name])
     expected.remove(str((5, None)))
     assert sorted(fired.names()) == sorted(expected)
     for name, at in fired.at:
-        assert settings[name] - MS <= at < settings[name] + 2_000 * MS, name
+        assert settings[name] <= at < settings[name] + 2_000 * MS, name
 
 
 def test_a_timer_that_is_always_set_again_does_not_fire_and_adds_no_loop_entries() -> None:
