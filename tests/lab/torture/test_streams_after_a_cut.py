@@ -37,10 +37,7 @@ class Owner:
     def refuse(self, reason: str) -> None:
         raise AssertionError(reason)
 
-    questions = AdminFrames(CLUSTER)
-
-    def answer(self, asked: bytes) -> bytes:
-        return b""
+    admin_frames = AdminFrames(CLUSTER)
 
 
 def listener(network: Network, index: int) -> socket.socket:

@@ -23,7 +23,7 @@ def test_membership_change_resumes_when_files_can_be_opened(tmp_path, clusters):
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, limits[1]))  # not even a file that it closes frees a descriptor
     with ThreadPoolExecutor(1) as thread:
         replacing = thread.submit(cluster.replace, 2)
-        wait_for(lambda: "going on with other members failed" in cluster.logs[1].read_text() or cluster.state(1) != "running", "no change")
+        wait_for(lambda: "membership change failed" in cluster.logs[1].read_text() or cluster.state(1) != "running", "no change")
         assert cluster.state(1) == "running", cluster.last_line(1)
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
         replacing.result()
