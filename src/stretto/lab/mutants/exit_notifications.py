@@ -21,7 +21,7 @@ MUTANTS = (
         _DETECTOR,
         "group.status in IN_VIEW:\n            self.suspect()",
         'group.status in IN_VIEW:\n            self.shared.want_view("notice", leader=(source + 1) % group.n)',
-        "false_notices_at_one_replica_change_no_view",
+        "false_exit_notifications_at_one_replica_change_no_view",
     ),
     _mutant(
         "holds-for-ever",
