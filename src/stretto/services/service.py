@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from stretto.core.errors import ApplicationError, NotActive, OutOfMemory
+from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_allocation_failure
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.chunks import ServicePast
@@ -239,7 +239,7 @@ class ServiceMachine:
         self._is_limited = is_limited
 
     def _raise_shortage(self, error: BaseException, time_ns: int | None) -> None:
-        if isinstance(error, MemoryError) and time_ns is not None and self._is_limited():
+        if is_allocation_failure(error) and time_ns is not None and self._is_limited():
             raise error
 
     def query(self, operation: bytes) -> bytes | None:

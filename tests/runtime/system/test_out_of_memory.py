@@ -26,6 +26,34 @@ used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
 resource.setrlimit(resource.RLIMIT_AS, (used + (60 << 20), resource.RLIM_INFINITY))
 runtime.run(rules_of(5), b"", sys.argv[1].encode(), [], [], runtime._NOWHERE)
 """
+NO_FRAME = """
+import resource
+from concurrent.futures import Future
+import stretto
+from stretto.runtime.server import lifecycle
+from stretto.services.service import ServiceCodec, ServiceMachine
+
+def descend(depth):
+    return depth and descend(depth - 1)
+
+class Deep(stretto.Service):
+    @stretto.operation
+    def run(self) -> int:
+        descend(50)  # so that the interpreter specialises the call
+        resource.setrlimit(resource.RLIMIT_AS, (1, resource.RLIM_INFINITY))
+        try:
+            return descend(900)
+        finally:
+            resource.setrlimit(resource.RLIMIT_AS, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+
+machine, ended = ServiceMachine(Deep), Future()
+machine.raise_shortages(lambda: True)
+try:
+    print(machine.execute(ServiceCodec(Deep).encode("run"), 1, 0))
+except Exception as error:
+    lifecycle.fail(ended, error)
+    print(ended.exception())
+"""
 MANY_COPIES = "local s, t = string.rep('x', 1e6), {} for i = 1, 100 do t[i] = s end "
 
 
@@ -60,3 +88,8 @@ def test_only_a_replica_with_a_memory_limit_and_a_disk_exits(tmp_path, monkeypat
 def test_a_script_does_not_take_the_limit_of_the_system_for_its_own(code):
     ended = subprocess.run([sys.executable, "-c", SCRIPT, code], capture_output=True, text=True, check=False)
     assert ended.stderr.splitlines()[-1:] == ["MemoryError"]
+
+
+def test_no_memory_for_a_frame_is_not_blamed_on_the_operation():
+    ended = subprocess.run([sys.executable, "-uc", NO_FRAME], capture_output=True, text=True, check=False)
+    assert ended.stdout.startswith("the process ran out of memory")
