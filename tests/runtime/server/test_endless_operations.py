@@ -34,9 +34,12 @@ class Cluster:
         self.processes.start()
 
     def busy(self) -> dict[int, dict[str, Any]]:
-        """By replica, what each one is busy with that is in an operation. (The last entry may still be that which began a session.)"""
+        """By replica, what each one is busy with that is in an endless operation.
+
+        A replica that the machine has stalled is busy too, and names its last entry: an `add`, or the start of a session.
+        """
         found = {index: (state["metrics"] or {}).get("busy") for index, state in enumerate(self.processes.status())}
-        return {index: what for index, what in found.items() if what and "session" in what and what["method"]}
+        return {index: what for index, what in found.items() if what and "session" in what and what["method"] not in ("", "add")}
 
     def wait_until_busy(self) -> dict[int, dict[str, Any]]:
         """What `busy` returns, once that is something. On a slow path, only the leader has the operation."""
