@@ -16,6 +16,8 @@ from stretto.batteries.counters import Counters
 from stretto.core.state_machine import FAILURE, OUT_OF_MEMORY, comparable, encode
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 from stretto.services.sharded_dict import LARGE
+from stretto.services.values.encoding import encode_value
+from stretto.services.values.evolution import list_converter
 from stretto.testing import local
 
 OldStatus = enum.Enum("Status", {"NEW": "new"})
@@ -559,3 +561,10 @@ def test_converted_models_equal_those_of_the_general_decoder():
     activate(expected, 2)
     assert activate(machine, 2).data[2].model_fields_set == {"size", "parts"}
     assert machine.snapshot() == expected.snapshot()
+
+
+def test_converted_model_without_unset_fields_has_the_bytes_of_a_new_one():
+    old = pydantic.create_model("Item", size=(int, 0), Name=(str, ""))
+    new = pydantic.create_model("Item", size=(float, 0.0), Name=(str, ""))
+    [converted] = list_converter(old, new)(encode_value([old(size=1, Name="tea")]))
+    assert encode_value(converted) == encode_value(new(size=1, Name="tea"))

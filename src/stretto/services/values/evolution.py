@@ -142,22 +142,26 @@ def _distance(old: Any, new: Any) -> tuple[bool, int]:
 def list_converter(old: Any, new: Any) -> Callable[[bytes], list[Any]]:
     """A function that decodes a list of old values, to values with the encoding of the new type.
 
-    Models stay dicts, since building them would take most of the time.
+    Building models would take most of the time, so they become structs, whose fields are sorted like the keys of an encoded model.
     """
     if not (is_model(old) and is_model(new)) or old.model_config.get("extra") == "allow":
         return decoder(GenericAlias(list, new))
-    decode = decoder(GenericAlias(list, _struct_of(new)))
+    fields: dict[str, Any] = {
+        field.name: (field.type, msgspec.field(default_factory=field.default_factory) if callable(field.default_factory) else field.default)
+        for field in msgspec.structs.fields(_struct_of(new))
+        if field.name != EXTRA_KEY
+    }
+    record_type = msgspec.defstruct(new.__name__, [(name, *fields[name]) for name in sorted(fields)], kw_only=True)
+    decode = decoder(GenericAlias(list, record_type))
 
     @cache
-    def unset_after(unset: tuple[str, ...]) -> list[str]:
-        return sorted(name for name in new.model_fields if name in unset or name not in old.model_fields)
+    def unset_after(unset: tuple[str, ...]) -> list[str] | msgspec.UnsetType:
+        return sorted(name for name in new.model_fields if name in unset or name not in old.model_fields) or msgspec.UNSET
 
     def convert(data: bytes) -> list[Any]:
-        records = [*map(msgspec.structs.asdict, decode(data))]
+        records: list[Any] = decode(data)
         for record in records:
-            del record[EXTRA_KEY]
-            if unset := unset_after(record.pop(UNSET_KEY)):
-                record[UNSET_KEY] = unset
+            setattr(record, UNSET_KEY, unset_after(getattr(record, UNSET_KEY)))
         return records
 
     return convert

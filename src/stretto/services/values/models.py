@@ -140,6 +140,8 @@ def _struct_of(model: Any) -> type[msgspec.Struct]:
             raise TypeError(f"{model.__name__}.{name}: {error}") from None
         if field.is_required() or getattr(field, "default_factory_takes_validated_data", False):
             fields.append((name, declared))
+        elif field.default_factory is None and type(field.default) in (NoneType, bool, int, float, str, bytes):
+            fields.append((name, declared, field.default))
         else:
             fields.append((name, declared, msgspec.field(default_factory=field.default_factory or partial(deepcopy, field.default))))
     return msgspec.defstruct(model.__name__, [*fields, (UNSET_KEY, tuple[str, ...], ()), (EXTRA_KEY, dict[str, Any], {})], kw_only=True)
