@@ -493,3 +493,10 @@ def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(m
     monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+
+
+def test_size_and_time_of_a_backup_are_reported_exactly(tmp_path, capsys):
+    file = tmp_path / "backup"
+    assert write(file, Header("shop", "shop:Shop", "adaptive", "00", 1, 0), []) == file.stat().st_size
+    assert run(["backup", "verify", str(file)]) == 0
+    assert capsys.readouterr().out.endswith("written 1970-01-01 00:00:00 UTC\n")

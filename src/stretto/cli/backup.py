@@ -84,7 +84,7 @@ def verify(file: Path, as_json: bool) -> None:
     if as_json:
         print_json(msgspec.to_builtins(header))
     else:
-        written = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(header.written_s))
+        written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.written_s))
         echo(f"ok: {header.service}, cluster {header.cluster!r}, position {header.position:,}, written {written}")
 
 

@@ -97,8 +97,8 @@ class BackupWriter:
     def finish(self) -> None:
         """Make the complete backup durable, and give it its name."""
         self._write(bytes(_LENGTH_BYTES))
+        self._write(self._digest.digest())
         with self._failing():
-            self._stream.write(self._digest.digest())
             self._replacement.finish(is_new=True)  # another command may have written a backup of this name meanwhile
 
     def __enter__(self) -> BackupWriter:
