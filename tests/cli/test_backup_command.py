@@ -81,6 +81,7 @@ def test_backup_under_load_restores_into_a_larger_cluster(tmp_path: Path, durabi
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_observed", [False, True], ids=["member", "observer"])
+@pytest.mark.release
 def test_how_much_a_backup_slows_calls(
     tmp_path: Path, is_observed: bool, pytestconfig: pytest.Config, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -766,6 +766,7 @@ def test_the_first_machine_may_die_when_the_command_has_ended(machines: Machines
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("memory", False)], ids=["memory"], indirect=True)
+@pytest.mark.release
 def test_how_long_calls_wait_for_a_change(machines: Machines, capsys: pytest.CaptureFixture[str]) -> None:
     """With 64 callers; `pytest --thorough -k how_long_calls_wait` shows the figures."""
     for address in machines.places:

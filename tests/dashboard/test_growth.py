@@ -60,6 +60,7 @@ def test_a_page_whose_history_is_full_does_not_grow() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.own_python
+@pytest.mark.release
 def test_how_much_an_open_dashboard_grows(
     tmp_path: Path,
     start_python: Callable[..., subprocess.Popen[str]],

@@ -48,6 +48,7 @@ def completed_a_second(name: str, sessions: int) -> float:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", PROTOCOLS)
+@pytest.mark.release
 def test_more_callers_than_a_cluster_can_carry_do_not_make_it_slower(name: str) -> None:
     """They see long round trips, and wait for them. If they sent again, the cluster would do little else than answer twice."""
     assert completed_a_second(name, 300) >= 0.8 * completed_a_second(name, 20)

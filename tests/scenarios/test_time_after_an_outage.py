@@ -85,6 +85,7 @@ class WatchedCluster(Cluster):
 
 
 @pytest.mark.parametrize("seed", all_if_thorough(range(100), 32))
+@pytest.mark.release
 def test_the_time_neither_jumps_nor_goes_back_while_partitions_follow_an_outage(seed):
     random = Random(seed)
     cluster = WatchedCluster(random.choice(["adaptive", "multipaxos"]), n=random.choice([3, 3, 5]), seed=seed)

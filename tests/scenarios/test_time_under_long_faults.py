@@ -103,6 +103,7 @@ CASES = product(["leader", "follower", "client"], ["out", "in", "both"], [0.9, 4
 
 
 @pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back")))
+@pytest.mark.release
 def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks):
     cluster = BusyCluster()
     step_s, cluster.slew = {"back": (-HOUR_S, 0), "ahead": (HOUR_S, 0), "back in steps": (0, -0.08)}[clocks]
@@ -143,6 +144,7 @@ def some_fault(cluster, random):
 
 
 @pytest.mark.parametrize("seed", all_if_thorough(range(30), 0))
+@pytest.mark.release
 def test_the_time_does_not_jump_under_random_faults_that_overlap(seed):
     random, faults = Random(seed), []
     name, n = random.choice(["adaptive", "multipaxos"]), random.choice([3, 3, 5])

@@ -49,6 +49,7 @@ def test_every_mutant_fits_the_source_and_runs(mutant: Mutant) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.hunter.command == PYTEST], ids=lambda mutant: mutant.name)
+@pytest.mark.release
 def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
     """A later rule may hide a bug from its scenario, which then passes whether its own rule holds or not."""
     finding = asyncio.run(hunt(mutant, seconds=240))

@@ -55,6 +55,7 @@ def test_a_reproduction(tmp_path: Path, costs_file: Path, tiny: None, capsys: py
 
 @pytest.mark.thorough
 @pytest.mark.timeout(1_200)
+@pytest.mark.release
 def test_all_claims_of_the_argument_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["reproduce", "--only", "argument", "--quick", "--out", str(tmp_path), "--workers", "1", "--json"]) == 0
     claims = json.loads(capsys.readouterr().out)["claims"]
