@@ -8,7 +8,9 @@ STAMP := $(VENV)/installed
 CODE := src tests $(wildcard examples)
 SCRIPTS := setup.py docs/conf.py docs/reference.py $(wildcard .ci/*.py)
 # The tests that must cover the packages named in pyproject.toml, under [tool.coverage.run], by themselves.
-COVERING := $(wildcard $(addprefix tests/,core services replication protocols scenarios storage))
+COVERING := $(wildcard $(addprefix tests/,core services replication protocols scenarios/test_*.py storage))
+# These simulate the longest times, and run much faster without tracing.
+COVERING := $(filter-out tests/scenarios/test_time% tests/scenarios/test_versions.py,$(COVERING))
 # Options for `make test` that select every test that `make coverage` does not run.
 AFTER_COVERAGE := --thorough $(addprefix --only-thorough-in=,$(COVERING))
 WORKERS ?= $(shell expr 2 '*' $$(nproc))

@@ -149,7 +149,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="write the files that tests compare with (transcripts, tables of the gate), do not compare them",
     )
     parser.addoption("--thorough", action="store_true", help="run the tests with the mark `thorough` too")
-    parser.addoption("--only-thorough-in", action="append", default=[], metavar="DIR", help="deselect this directory's other tests")
+    parser.addoption("--only-thorough-in", action="append", default=[], metavar="PATH", help="deselect the other tests in this path")
     parser.addoption("--process-workers", type=int, help="how many workers run tests with real processes; default: all")
     parser.addoption("--megabytes", type=int, help="how large the state is, in tests that measure with a large one")
     parser.addoption("--minutes", type=int, default=1, help="how long to watch, in tests that show whether something grows")
@@ -171,10 +171,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if "testbed" in item.fixturenames:  # real switches take seconds to start
             item.add_marker(pytest.mark.thorough)
-    only_thorough = tuple(f"{Path(folder).resolve()}/" for folder in config.getoption("--only-thorough-in"))
+    only_thorough = tuple(f"{Path(path).resolve()}/" for path in config.getoption("--only-thorough-in"))
 
     def is_selected(item: pytest.Item) -> bool:
-        return config.getoption("--thorough") if item.get_closest_marker("thorough") else not str(item.path).startswith(only_thorough)
+        return config.getoption("--thorough") if item.get_closest_marker("thorough") else not f"{item.path}/".startswith(only_thorough)
 
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = filter(is_selected, items)
