@@ -100,7 +100,7 @@ def test_text_output(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert title == "replica 2, protocol speculative, no view is known"
     size = (data / "log-0000000002.seg").stat().st_size
     assert lines[2:] == [
-        f"log-0000000002.seg: {size} bytes, 2 frames, committed 103, last 104",
+        f"log-0000000002.seg: {size:,} bytes, 2 frames, committed 103, last 104",
         "    1 Committed, 3 Request, 1 RolledBack",
         "a restart replays the log after position 100",
     ]
@@ -123,7 +123,7 @@ def test_inspection_is_read_only_and_works_while_the_replica_runs(data: Path, ca
 
 def test_torn_tail_is_reported(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     segment = data / "log-0000000002.seg"
-    segment.write_bytes(segment.read_bytes()[:-20])
+    segment.write_bytes(segment.read_bytes().rstrip(b"\0")[:-20] + bytes(1_000))
     found = log(capsys, "verify", str(data))
     assert found["verdict"] == "torn"
     assert found["torn_bytes"] > 0

@@ -69,7 +69,7 @@ class Files(ReadableFiles, Protocol):
         """
 
     def sync(self, name: str) -> None:
-        """Make everything that was appended to the file durable."""
+        """Make everything that was appended to the file durable. The file may gain zeros at its end, which later appends replace."""
 
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """Atomically create a file with this content, or replace the file of that name. The file is durable when this returns.

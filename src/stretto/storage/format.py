@@ -1,6 +1,6 @@
 """The layout of the files, byte by byte. docs/reference/file-formats.md says how they are used, and how damage is detected.
 
-A file is a header followed by frames. All numbers are big-endian, all checksums CRC-32.
+A file is a header followed by frames; a segment may end in zeros. All numbers are big-endian, all checksums CRC-32.
 
     offset  bytes  header                                        offset  bytes  frame
     0       4      magic, "StLg" (segment) or "StCp"             0       4      magic, f5 "Stf"

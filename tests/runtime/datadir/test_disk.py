@@ -45,19 +45,19 @@ DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica,
 
 
 class Synced:
-    """The state of a data directory after a power failure: each file has the length that it had at its last fdatasync."""
+    """The state of a data directory after a power failure: each file has the content that it had at its last fdatasync."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.directory = directory
         self.count = 0
-        self._sizes: dict[int, int] = {}
+        self._contents: dict[str, bytes] = {}
         fdatasync = os.fdatasync
 
         def watched(descriptor: int) -> None:
             self.count += 1
             fdatasync(descriptor)
-            status = os.fstat(descriptor)
-            self._sizes[status.st_ino] = status.st_size
+            file = Path(f"/proc/self/fd/{descriptor}")
+            self._contents[file.readlink().name] = file.read_bytes()
 
         monkeypatch.setattr(os, "fdatasync", watched)
 
@@ -67,8 +67,7 @@ class Synced:
         return os.listdir(self.directory)
 
     def read(self, name: str) -> bytes:
-        file = self.directory / name
-        return file.read_bytes()[: self._sizes.get(file.stat().st_ino, 1 << 40)]
+        return self._contents.get(name) or (self.directory / name).read_bytes()
 
     def numbers(self) -> list[int]:
         """The numbers of the records in the directory."""
@@ -532,7 +531,7 @@ def test_files_are_written_though_the_process_has_too_many_open(tmp_path):
         assert files.names() == ["log"]
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-    assert files.read("log") == b"one two"
+    assert files.read("log").rstrip(b"\0") == b"one two"
     files.close()
 
 
@@ -635,7 +634,7 @@ def test_a_segment_that_a_copy_has_replaced_has_all_writes_after_the_next_sync(t
         for expected in (b"ab", b"abc"):
             files.append(segment.name, expected[-1:])
             files.sync(segment.name)
-            assert (segment.read_bytes(), files.lost()) == (expected, [])
+            assert (segment.read_bytes().rstrip(b"\0"), files.lost()) == (expected, [])
 
 
 def test_a_segment_that_is_deleted_before_its_first_write_is_only_lost(tmp_path):

@@ -121,6 +121,13 @@ class Ballast:
             finally:
                 self._changing.release()
 
+    def can_spare(self, size: int) -> bool:
+        """Whether the disk has so much free space that `size` bytes may be spent on speed."""
+        try:
+            return not self.is_full and self.free_bytes() >= _RESERVE_BYTES + size
+        except OSError:
+            return False
+
     def look(self) -> None:
         """Refill the ballast from newly freed space. To be called once a second while space is scarce and no compaction runs."""
         with self._changing:

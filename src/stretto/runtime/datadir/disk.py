@@ -189,9 +189,9 @@ class Disk:
                         break
 
     def _cut_torn_end(self) -> bool:
-        """Free the space of a write that was never completed: it may have filled the disk. Returns whether that has worked."""
-        for file in read_contents(self.files):
-            if file.torn_bytes:
+        """Free the space after the log's end: zeros, or a torn write that may have filled the disk. Returns whether that has worked."""
+        for file in read_contents(self.files)[-1:]:
+            if file.size > file.end:
                 with suppress(OSError):
                     os.truncate(Path(self.place, file.name), file.end)
                     return True
