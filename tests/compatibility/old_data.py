@@ -1,6 +1,6 @@
 """Makes what `test_old_data.py` opens: small clusters, filled and stopped by the code of another commit.
 
-    PYTHONPATH=CHECKOUT/src .venv/bin/python tests/compatibility/old_data.py COMMIT [NAME ...]
+    PYTHONPATH=CHECKOUT/src:$PWD/tests/compatibility .venv/bin/python tests/compatibility/old_data.py COMMIT [NAME ...]
 
 writes data/COMMIT-NAME.tar.xz beside this file. A name is that of a protocol, or one in OTHERS. Each cluster has an address of its own in
 127/8 and ports that no kernel gives to others, since data of the first format belongs to the addresses of its replicas.
@@ -8,6 +8,7 @@ writes data/COMMIT-NAME.tar.xz beside this file. A name is that of a protocol, o
 
 import os
 import re
+import resource
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,7 @@ import sys
 import tarfile
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, chdir, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from threading import Thread
@@ -27,7 +28,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420", "4cfde485")
+COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
@@ -99,6 +100,17 @@ def running(folder):
         run("cluster", "down", folder)
 
 
+def pids(folder):
+    """The process IDs of the replicas that run in a folder."""
+    return [int(file.read_text().split()[0]) for file in sorted(Path(folder).glob("replica-*.pid"))]
+
+
+def kill(folder):
+    """Kill all replicas. They write no final checkpoint, so the next start replays their logs."""
+    for pid in pids(folder):
+        os.kill(pid, signal.SIGKILL)
+
+
 def back_up(commit, folder):
     """Write the file `backup` beside the configuration of a running cluster, if that commit has backups."""
     if commit != "e079fa5":
@@ -152,8 +164,7 @@ def make_killed(commit, folder):
             client.start()
         while len(written) < 2 * CHECKPOINT_OPERATIONS:
             time.sleep(0.001)
-        for pid_file in Path(folder).glob("replica-*.pid"):
-            os.kill(int(pid_file.read_text().split()[0]), signal.SIGKILL)
+        kill(folder)
         Path(folder, "written").write_text("\n".join(written))
 
 
@@ -168,6 +179,49 @@ def make_service(commit, folder):
             service.note(number)
         Path(folder, "answers").write_bytes(msgspec.msgpack.encode(service.all()))
         back_up(commit, folder)
+
+
+def make_shop(commit, folder):
+    """A service that was upgraded, and what it answers. The logs hold calls of both versions, and the activation between them."""
+    import old_shop
+
+    def order(shop, calls):
+        for number in range(calls):
+            shop.add(number % 7, {"tea": number, f"item {99 - number}": 1, "bread": 2})
+
+    file = new_cluster(commit, folder, 30, "--service", "old_shop:Shop")
+    with tempfile.TemporaryDirectory() as code, chdir(code):  # replicas import from their working directory first
+        shutil.copy(old_shop.old_shop_v1.__file__, "old_shop.py")
+        with running(folder), stretto.connect(file) as cluster:
+            order(cluster.service(old_shop.Shop.previous), CHECKPOINT_OPERATIONS + 10)
+            kill(folder)
+    with running(folder), stretto.connect(file) as cluster:
+        run("upgrade", "--config", file)
+        shop = cluster.service(old_shop.Shop)
+        order(shop, 5)
+        Path(folder, "answers").write_text(repr(shop.all()))
+        back_up(commit, folder)
+        kill(folder)
+
+
+def make_alarm(commit, folder):
+    """A key-value store whose memory alarm is raised. The logs end with writes that it has refused."""
+    file = new_cluster(commit, folder, 31)
+    with running(folder), stretto.connect(file) as cluster:
+        fill(file)
+        store, pid = cluster.service(KeyValueStore), pids(folder)[-1]
+        limit = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize() + (12 << 20)
+        resource.prlimit(pid, resource.RLIMIT_AS, (limit, limit))
+        with suppress(stretto.OutOfMemory):
+            while True:
+                store.put(b"refused", b"value")
+                store.delete(b"refused")
+                time.sleep(0.5)
+        back_up(commit, folder)
+        with suppress(stretto.OutOfMemory):
+            store.put(b"refused after the backup", b"value")
+        assert dict(store.scan(b"", 1000)) == contents()
+        kill(folder)
 
 
 def make_batteries(commit, folder):
@@ -248,13 +302,15 @@ def connected(folder):
 GROUPS = ("north", "south")
 OTHERS = {
     "behind": (["e079fa5"], make_behind),
-    "killed": (["e079fa5", "4cfde485"], make_killed),
-    "service": (["e079fa5", "4cfde485"], make_service),
-    "keys": (["a670420", "4cfde485"], make_keys),
-    "redis": (["a670420", "4cfde485"], make_redis),
-    "groups": (["a670420", "4cfde485"], make_groups),
-    "batteries": (["4cfde485"], make_batteries),
-    "replaced": (["4cfde485"], make_replaced),
+    "killed": (["e079fa5", "4cfde485", "a03af3d6"], make_killed),
+    "service": (["e079fa5", "4cfde485", "a03af3d6"], make_service),
+    "keys": (["a670420", "4cfde485", "a03af3d6"], make_keys),
+    "redis": (["a670420", "4cfde485", "a03af3d6"], make_redis),
+    "groups": (["a670420", "4cfde485", "a03af3d6"], make_groups),
+    "batteries": (["4cfde485", "a03af3d6"], make_batteries),
+    "replaced": (["4cfde485", "a03af3d6"], make_replaced),
+    "shop": (["a03af3d6"], make_shop),
+    "alarm": (["a03af3d6"], make_alarm),
 }
 
 if __name__ == "__main__":

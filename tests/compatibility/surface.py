@@ -22,16 +22,22 @@ UNSET = getattr(click.core, "UNSET", None)
 MENTIONED = re.compile(r"\bstretto(?:\.[a-z]\w*)+(?:[.:][A-Za-z]\w*)?")
 IN_FILES = ("torture.users.ReadyMade", "bench.errands.Together", "bench.large_map.LargeMap", "bench.divergence.DifferingMachine")
 """Services, below `stretto`, that commands write into the configurations of the clusters that they make."""
+IDENTIFIER = re.compile(r"(?:[.`]|def )(\w+)")
+"""A word that is used as code, and not as prose."""
 IMPORTED = re.compile(r"from (stretto(?:\.\w+)*) import (?:\(([^)]*)\)|([^\n#]*))")
 
 
-def mentions(root):
-    """The names of modules, and of what is in them, that documents, examples and deployment files show."""
-    files = [root / "README.md", *(root / "docs").glob("*.md"), *(root / "examples").rglob("*"), *(root / "deploy").rglob("*")]
+def documents(root):
+    """The texts of the manual, the examples and the deployment files."""
+    files = [root / "README.md", *(root / "docs").rglob("*.md"), *(root / "examples").rglob("*"), *(root / "deploy").rglob("*")]
     for file in files:
-        if not file.is_file() or file.suffix == ".pyc" or file.name.startswith("decisions"):
-            continue
-        text = file.read_text("utf-8", "replace")
+        if file.is_file() and file.suffix != ".pyc" and not file.name.startswith("decisions"):
+            yield file.read_text("utf-8", "replace")
+
+
+def mentions(root):
+    """The names of modules, and of what is in them, that the documents show."""
+    for text in documents(root):
         yield from (name.replace(":", ".") for name in MENTIONED.findall(text))
         for module, in_brackets, in_line in IMPORTED.findall(text):
             names = re.findall(r"\w+(?= as )|(?<!as )\b\w+", in_brackets or in_line)
@@ -89,13 +95,16 @@ def described(thing):
 
 
 def names(root):
-    """Each documented name that exists, with its parameters."""
+    """Each documented name that exists, with its parameters. A method of the replication core is private unless a document names it."""
     promised = {}
+    words = {"", *(word for text in documents(root) for word in IDENTIFIER.findall(text))}
     for name in sorted({*mentions(root), *offered(), *(f"stretto.{name}" for name in IN_FILES)}):
         try:
             promised[name] = described(found(name))
         except (ImportError, AttributeError):
             continue  # a name of a logger, or of a file
+        if name.startswith("stretto.replication."):
+            promised[name] = {method: signature for method, signature in promised[name].items() if method in words}
     return promised
 
 

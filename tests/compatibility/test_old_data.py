@@ -2,10 +2,11 @@
 
 import shutil
 import tarfile
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import msgspec
 import old_batteries
+import old_shop
 import pytest
 from old_data import CHECKPOINT_OPERATIONS, COMMITS, DATA, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents
 from old_service import Everything
@@ -127,6 +128,30 @@ def test_a_service_has_what_its_containers_held(archive, tmp_path):
             service = client.service(Everything)
             assert msgspec.msgpack.encode(service.all()) == (tmp_path / "answers").read_bytes()
             assert service.note(1000) == sum(range(CHECKPOINT_OPERATIONS + 10)) + 1000
+
+
+@pytest.mark.thorough
+@recordings("shop")
+def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_order(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            shop = client.service(old_shop.Shop)
+            assert repr(shop.all()) == (tmp_path / "answers").read_text()
+            assert shop.add(100, {"tea": 1}).note == "tea"
+
+
+@pytest.mark.thorough
+@recordings("alarm")
+def test_writes_that_a_memory_alarm_refused_stay_refused_and_the_alarm_clears(archive, tmp_path):
+    def is_writable():
+        with suppress(stretto.OutOfMemory):
+            return store.increment(b"new") == 1
+
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            store = client.service(KeyValueStore)
+            assert dict(store.scan(b"", 1000)) == contents()
+            wait_for(is_writable, "the alarm has cleared")
 
 
 @pytest.mark.thorough

@@ -60,7 +60,8 @@ def missing_parameters(where, promised, offered):
     if promised is None or offered is None:
         return
     now = {name: (place, kind, default) for place, (name, kind, default) in enumerate(offered)}
-    now |= {previous: now[new] for previous, new in RENAMED_PARAMETERS.items() if previous in now and new in now}
+    known = {name for name, _, _ in promised}
+    now |= {previous: now[new] for previous, new in RENAMED_PARAMETERS.items() if previous in now and new in now.keys() - known}
     takes_any = {kind for _, kind, _ in offered}
     for place, (name, kind, default) in enumerate(promised):
         if name not in now:
@@ -70,7 +71,6 @@ def missing_parameters(where, promised, offered):
             yield f"{where}: the parameter {name} has another place"
         elif not is_kept(default, now[name][2]) and f"{where}: {name}" not in CHANGED_DEFAULTS:
             yield f"{where}: the default of {name} was {default}, and is {now[name][2]}"
-    known = {name for name, _, _ in promised}
     yield from (
         f"{where}: {name} has no default" for name, kind, default in offered if name not in known and default is None and "VAR" not in kind
     )
