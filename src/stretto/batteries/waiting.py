@@ -88,6 +88,7 @@ class _Wait(Generic[S]):
         self._due = Expiry(0)  # the next attempt, if this caller is first
         self.was_behind = False  # another caller, at any time
         self._has_failed = False  # the last attempt
+        self._may_have_happened = False  # any attempt that failed
 
     @property
     def is_over(self) -> bool:
@@ -120,7 +121,9 @@ class _Wait(Generic[S]):
         return result
 
     def _on_failure(self, error: OutcomeUnknown) -> None:
+        self._may_have_happened |= error.may_have_happened
         if isinstance(error, ClusterReset) or self.is_over:
+            error.may_have_happened = self._may_have_happened
             raise error
         if not self._has_failed and type(error) is not OutcomeUnknown:  # else the cluster was closed, which the next step raises
             logger.warning("a call failed while waiting for %r, will retry: %s", self._interest.topic, error)

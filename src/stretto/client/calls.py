@@ -20,7 +20,7 @@ ServiceLoader = Callable[[], type[Service] | None]
 
 def other_cluster() -> ClusterReset:
     """The error of a call that is pinned to a cluster which has since been re-created."""
-    return ClusterReset("the cluster was re-created since the calls that this one depends on; it was not sent")
+    return ClusterReset("the cluster was re-created since the calls that this one depends on; it was not sent", may_have_happened=False)
 
 
 def _qualified_names(service: type, name: str) -> list[str]:

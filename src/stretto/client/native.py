@@ -231,7 +231,7 @@ class NativeConnection(Connection):
             try:
                 spare = self._spare or self._start_spare()
             except Exception as error:
-                done(ClusterUnavailable(f"cannot open a second connection ({error}); the operation was not sent"))
+                done(ClusterUnavailable(f"cannot open a second connection ({error}); the operation was not sent", may_have_happened=False))
             else:
                 spare.submit(job)
 

@@ -108,7 +108,7 @@ class NetworkThread(Thread):
                 if client.life:
                     self.call(done, operation, timeout_ns, reads, cluster_tag, is_cancelled)
                 else:
-                    done(ClusterUnavailable("the cluster ID is not known yet; the operation was not sent"))
+                    done(ClusterUnavailable("the cluster ID is not known yet; the operation was not sent", may_have_happened=False))
 
             client.call(b"", retry)
 

@@ -50,7 +50,7 @@ class UrlOptions:
 
     def failure(self, cause: Exception) -> ClusterUnavailable:
         """The error of a call whose connection could not be opened."""
-        return ClusterUnavailable(f"cannot connect to {self.url} ({cause!r}); the operation was not sent")
+        return ClusterUnavailable(f"cannot connect to {self.url} ({cause!r}); the operation was not sent", may_have_happened=False)
 
 
 def time_left(deadline_ns: int | None) -> int | None:
@@ -136,7 +136,7 @@ class SeedThread(Thread, Generic[T]):
             self._expire(lookup.problem)
 
     def _expire(self, problem: str) -> None:
-        self._fail(ClusterUnavailable(f"{problem}; the operation was not sent"), monotonic_ns())
+        self._fail(ClusterUnavailable(f"{problem}; the operation was not sent", may_have_happened=False), monotonic_ns())
 
     def _fail(self, error: StrettoError, due_ns: float = inf) -> None:
         """End the waits whose deadline is `due_ns` or earlier."""

@@ -116,8 +116,15 @@ class ClusterClosed(StrettoError):
 class OutcomeUnknown(StrettoError):
     """The operation may have happened, may happen later, or never. Raised itself if the cluster object was closed during the call.
 
-    Where the text says that the operation was not sent, it did not happen.
+    The same classes report a call that was never sent; `may_have_happened` tells the two cases apart.
     """
+
+    may_have_happened: bool = True
+    """False if the operation was not sent: it has not happened and never will, so it is safe to repeat."""
+
+    def __init__(self, *args: object, may_have_happened: bool = True) -> None:
+        super().__init__(*args)
+        self.may_have_happened = may_have_happened
 
 
 class RequestTimeout(OutcomeUnknown):

@@ -51,7 +51,7 @@ class Backend(AsyncNativeConnection):
                 await self.execute(b"", max(deadline_ns - monotonic_ns(), 1), False)
         except OutcomeUnknown as error:
             reason = str(error).partition("the operation")[0].rstrip(";:, ")  # the rest is about the empty operation
-            raise type(error)(f"{reason}; the operation was not sent") from None
+            raise type(error)(f"{reason}; the operation was not sent", may_have_happened=False) from None
         return max(deadline_ns - monotonic_ns(), 1)
 
 

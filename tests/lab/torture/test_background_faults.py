@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
+from copy import copy
 from types import SimpleNamespace
 
 import msgspec
@@ -40,7 +41,7 @@ class StalledStore:
             for _ in range(self._times):
                 self._machine.execute(operation, 0, 0)
         if self._error:
-            raise RequestTimeout(self._error)
+            raise copy(self._error)
         return b""
 
 
@@ -49,10 +50,10 @@ class StalledStore:
     [
         (1, None, "answered", []),
         (0, None, "answered", ["lost"]),
-        (1, "the operation may have happened", "unknown", []),
-        (2, "the operation may have happened", "unknown", ["repeated"]),
-        (0, "the operation was not sent", "not_sent", []),
-        (1, "the operation was not sent", "not_sent", ["executed"]),
+        (1, RequestTimeout("mail was not sent"), "unknown", []),
+        (2, RequestTimeout("mail was not sent"), "unknown", ["repeated"]),
+        (0, RequestTimeout(may_have_happened=False), "not_sent", []),
+        (1, RequestTimeout(may_have_happened=False), "not_sent", ["executed"]),
     ],
 )
 def test_spike_is_an_open_loop_whose_tokens_are_checked(times, error, outcome, violations):

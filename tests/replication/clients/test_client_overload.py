@@ -75,7 +75,7 @@ def test_goodput_under_overload(times, order):
     assert len(bench.succeeded()) > 0.9 * steps
     errors = {number: error for number, error in bench.outcomes.items() if not isinstance(error, bytes)}
     assert {type(error) for error in errors.values()} == {ClusterOverloaded}
-    unsent = {number for number, error in errors.items() if "not sent" in str(error)}
+    unsent = {number for number, error in errors.items() if not error.may_have_happened}
     assert len(unsent) > 0.9 * len(errors)
     bench.run(2 * TIMEOUT_STEPS)
     assert len(bench.outcomes) == bench.calls

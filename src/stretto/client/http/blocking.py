@@ -31,7 +31,9 @@ _GRACE_S = 1.0
 
 
 def expired_error() -> ClusterOverloaded:
-    return ClusterOverloaded("the call timed out while it waited for a connection to the gateway; the operation was not sent")
+    return ClusterOverloaded(
+        "the call timed out while it waited for a connection to the gateway; the operation was not sent", may_have_happened=False
+    )
 
 
 class HttpConnection(Connection):

@@ -119,7 +119,9 @@ class Pool:
         try:
             return Channel(self.endpoint, timeout_s)
         except OSError as error:
-            raise ClusterUnavailable(f"cannot connect to the gateway at {self.endpoint} ({error}); the operation was not sent") from error
+            raise ClusterUnavailable(
+                f"cannot connect to the gateway at {self.endpoint} ({error}); the operation was not sent", may_have_happened=False
+            ) from error
 
     def _trim(self) -> None:
         with suppress(IndexError):

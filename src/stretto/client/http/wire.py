@@ -36,12 +36,14 @@ class Failure(Struct, omit_defaults=True):
 
     @classmethod
     def of(cls, error: errors.StrettoError) -> Self:
-        is_unknown = isinstance(error, errors.OutcomeUnknown) and "was not sent" not in str(error)
+        is_unknown = isinstance(error, errors.OutcomeUnknown) and error.may_have_happened
         return cls(type(error).__name__, str(error), "unknown" if is_unknown else "not_applied")
 
     def exception(self) -> errors.StrettoError:
         """The exception for a Python caller."""
         kind = getattr(errors, self.type, None)
+        if isinstance(kind, type) and issubclass(kind, errors.OutcomeUnknown):
+            return kind(self.message, may_have_happened=self.outcome == "unknown")
         if isinstance(kind, type) and issubclass(kind, errors.StrettoError):
             return kind(self.message)
         if self.outcome == "unknown":

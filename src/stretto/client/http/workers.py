@@ -33,7 +33,7 @@ class Workers:
             except RuntimeError as error:
                 self._permits.release()
                 if future.cancel():
-                    raise ClusterUnavailable(f"{error}; the operation was not sent") from None
+                    raise ClusterUnavailable(f"{error}; the operation was not sent", may_have_happened=False) from None
         return future
 
     def _work(self) -> None:

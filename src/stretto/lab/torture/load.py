@@ -17,7 +17,7 @@ from random import Random
 from time import monotonic_ns
 from typing import Protocol
 
-from stretto.core.errors import StrettoError
+from stretto.core.errors import OutcomeUnknown, StrettoError
 from stretto.lab.torture.stalls import Span
 from stretto.lab.verify.history import Operation
 
@@ -86,7 +86,7 @@ class Workload(Protocol):
 
 def was_not_sent(error: Exception) -> bool:
     """Whether the error of a call promises that its operation did not happen."""
-    return "not sent" in str(error)
+    return isinstance(error, OutcomeUnknown) and not error.may_have_happened
 
 
 class Watch:

@@ -26,6 +26,7 @@ from stretto.core.errors import (
     ClusterOverloaded,
     ClusterReset,
     ClusterUnavailable,
+    OutcomeUnknown,
     RequestTimeout,
     RequestTooLarge,
     SessionExpired,
@@ -494,14 +495,14 @@ class SessionClient(ABC):
         """End the calls whose deadline has passed. Give up a request once all its calls have ended."""
         now_ns = self.port.now_ns
         is_answered = any(sent.answered for sent in self._sent.values()) or (self._clock.answering > 0 and not self._clock.is_known)
-        late = [(call, is_answered, "the operation was not sent") for call in self._waiting.take_expired(now_ns)]
+        late = [(call, is_answered, False, "") for call in self._waiting.take_expired(now_ns)]
         for key, sent in list(self._sent.items()):
             expired = [call for call in open_calls(sent.calls) if now_ns >= call.deadline_ns]
             goes_on = len(expired) < len(open_calls(sent.calls))  # then it may still leave, with the operations of all its calls
-            certainty = "may have happened, may happen yet, or never" if goes_on or self._pacing.may_have_left(sent) else "was not sent"
+            may_have_happened, hint = goes_on or self._pacing.may_have_left(sent), ""
             if sent.tally is not None and self.contradicts(sent.tally):
-                certainty += ". The replicas' results differ: this operation, or one before it, depends on more than the service's state"
-            late += [(call, sent.answered, f"the operation {certainty}") for call in expired]
+                hint = ". The replicas' results differ: this operation, or one before it, depends on more than the service's state"
+            late += [(call, sent.answered, may_have_happened, hint) for call in expired]
             if goes_on or (key < 0 and self._waiting.count):
                 continue
             del self._sent[key]
@@ -510,21 +511,25 @@ class SessionClient(ABC):
                 self._opening -= 1
             elif not sent.other_cluster:  # else a new session shows the cluster tag, even if no majority can tell us
                 self._idle.append((key, sent.request.number))
-        for call, answered, certainty in late:
+        for call, answered, may_have_happened, hint in late:
             self._waiting.note_timeout(call)
-            self._end(call, self._timeout_error(call, answered, certainty + self._clock.objection))
+            self._end(call, self._timeout_error(call, answered, may_have_happened, hint + self._clock.objection))
         next_deadline_ns = min([call.deadline_ns for call in self._open_calls()], default=_NEVER)
         delay_ns = min(self._waiting.count * _EXPIRY_NS_PER_CALL, _MAX_EXPIRY_DELAY_NS)
         self._next_deadline_ns = max(next_deadline_ns, now_ns + delay_ns)
 
-    def _timeout_error(self, call: Call, answered: bool, certainty: str) -> StrettoError:
+    def _timeout_error(self, call: Call, answered: bool, may_have_happened: bool, hint: str) -> StrettoError:
         """The error of a call whose deadline has passed. Only a cluster that has made progress during the call counts as overloaded."""
+        kind: type[OutcomeUnknown]
         if self._overload.explains(call):
             waited = f"no result within {call.timeout_ns / 1e6:g} ms"
-            return ClusterOverloaded(f"the cluster is overloaded: {waited}, so make fewer calls at once or retry later; {certainty}")
-        if answered:
-            return RequestTimeout(f"no quorum of replicas answered in time; {certainty}")
-        return ClusterUnavailable(f"no replica answered; {certainty}")
+            kind, cause = ClusterOverloaded, f"the cluster is overloaded: {waited}, so make fewer calls at once or retry later"
+        elif answered:
+            kind, cause = RequestTimeout, "no quorum of replicas answered in time"
+        else:
+            kind, cause = ClusterUnavailable, "no replica answered"
+        certainty = "may have happened, may happen yet, or never" if may_have_happened else "was not sent"
+        return kind(f"{cause}; the operation {certainty}{hint}", may_have_happened=may_have_happened)
 
     def _open_calls(self) -> list[Call]:
         """All calls that have not ended."""

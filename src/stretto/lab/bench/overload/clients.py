@@ -61,9 +61,7 @@ class RedisClient:
             connection.close()
             return "unknown"
         self._idle.append(connection)
-        if isinstance(reply, Exception):
-            return "not_sent" if was_not_sent(reply) else "unknown"
-        return "answered"
+        return "unknown" if isinstance(reply, Exception) else "answered"
 
     async def _connect(self) -> Connection:
         from stretto.redis.migrate import Connection  # needs the extra `redis`
