@@ -96,6 +96,21 @@ def test_pipelines_keep_their_order_and_complete_whole():
     assert len(bench.succeeded()) > 0.9 * 600
 
 
+def test_the_rest_of_a_pipeline_is_not_sent_once_one_of_its_requests_is_given_up():
+    """That request may still arrive, and would take effect after its successors if those went in another session."""
+    bench = Bench(speed=0, operations_per_request=1)
+    bench.call(order=1)
+    bench.run(TIMEOUT_STEPS - 10)
+    bench.call(2, order=1)
+    bench.call(2, order=2)
+    bench.run(15)
+    assert {number: error.may_have_happened for number, error in bench.outcomes.items()} == {0: True, 1: False, 2: False}
+    bench.speed = 1
+    bench.run(20)
+    assert bench.executed == [0, 3, 4]
+    assert bench.client.is_idle
+
+
 def test_a_short_queue_is_first_in_first_out():
     bench = Bench(operations_per_request=2)
     bench.call(40)

@@ -152,6 +152,12 @@ class CallQueue:
         self.count -= len(expired)
         return expired
 
+    def take_successors(self, sent: Iterable[Call]) -> list[Call]:
+        """Remove and return the calls that must take effect after these, which have left."""
+        taken = [successor for call in sent for successor in self._started.pop(call.order, ())]
+        self.count -= len(taken)
+        return taken
+
     def take_all(self) -> list[Call]:
         """Remove and return all calls."""
         taken = list(self)

@@ -492,7 +492,10 @@ class SessionClient(ABC):
         self.transmit(sent)
 
     def _end_late_calls(self) -> None:
-        """End the calls whose deadline has passed. Give up a request once all its calls have ended."""
+        """End the calls whose deadline has passed. Give up a request once all its calls have ended.
+
+        Such a request may still arrive at any time. So the later calls of its pipelines end too, or they could take effect before it.
+        """
         now_ns = self.port.now_ns
         is_answered = any(sent.answered for sent in self._sent.values()) or (self._clock.answering > 0 and not self._clock.is_known)
         late = [(call, is_answered, False, "") for call in self._waiting.take_expired(now_ns)]
@@ -506,6 +509,7 @@ class SessionClient(ABC):
             if goes_on or (key < 0 and self._waiting.count):
                 continue
             del self._sent[key]
+            late += [(call, sent.answered, False, "") for call in self._waiting.take_successors(sent.calls)]
             self._batching.note_timeout(sent)
             if key < 0:
                 self._opening -= 1
