@@ -66,7 +66,7 @@ class Client:
 @cache
 def _new_groups(service: type) -> tuple[dict[str, Local], bytes]:
     """Three groups, and the state in which they begin. To make them takes longer than a test has."""
-    groups = {name: local(service, check_determinism=False) for name in ("first", "second", "third")}
+    groups = {name: local(service) for name in ("first", "second", "third")}
     return groups, groups["first"]._machine.snapshot()
 
 

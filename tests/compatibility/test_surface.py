@@ -20,6 +20,7 @@ CHANGED_DEFAULTS = {
     "stretto.core.config.ClusterConfig: security": "the same",
     "limits.pipeline": "depends on the durability, and affects only speed",
     "stretto.core.config.Limits: pipeline": "the same",
+    "stretto.testing.local: check_determinism": "a repair: repeating each call broke the mocks of programs from before 0.2",
 }
 """Defaults that are other ones than they were, with the reason."""
 

@@ -324,14 +324,14 @@ def test_subclass_of_a_container_holds_mutable_values():
 
 def test_local_warns_of_a_reference_kept_across_calls():
     cache = {}
-    service = local(holder(Order, lambda order: cache.setdefault("items", order.items).append("a")))
+    service = local(holder(Order, lambda order: cache.setdefault("items", order.items).append("a")), check_determinism=True)
     service.put("k", Order())
     with pytest.warns(UserWarning, match=r"changed a value of Holder\.values through a reference from an earlier call"):
         service.change("k")
 
 
 def test_local_warns_of_a_default_factory_that_varies():
-    service = local(holder(list[User], lambda users: users.append(User(userName="a"))))
+    service = local(holder(list[User], lambda users: users.append(User(userName="a"))), check_determinism=True)
     service.put("k", [])
     with pytest.warns(UserWarning, match="wrote different data to values"):
         service.change("k")

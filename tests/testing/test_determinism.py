@@ -1,9 +1,10 @@
-"""`local` warns of calls that are not deterministic, and changes nothing else."""
+"""If asked, `local` warns of calls that are not deterministic, and changes nothing else."""
 
 import itertools
 import random
 import tracemalloc
 from contextlib import suppress
+from functools import partial
 from typing import ClassVar
 
 import pytest
@@ -13,8 +14,10 @@ from stretto.testing import local
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
+checked = partial(local, check_determinism=True)
 
-def shop_that(action, **options):
+
+def shop_that(action, make=checked):
     class Shop(Service):
         def __init__(self):
             self.cell = Cell[float](0.0)
@@ -38,7 +41,7 @@ def shop_that(action, **options):
         def ask(self) -> int:
             return action(self)
 
-    shop = local(Shop, **options)
+    shop = make(Shop)
     shop.fill(10)
     return shop
 
@@ -92,9 +95,9 @@ def test_a_differing_result_is_reported_and_seeded_results_stay():
             assert shop.ask() == expected.getrandbits(32)
 
 
-def test_the_check_can_be_turned_off():
+def test_a_call_is_executed_once_by_default():
     numbers = itertools.count()
-    shop = shop_that(lambda shop: next(numbers), check_determinism=False)
+    shop = shop_that(lambda shop: next(numbers), make=local)
     assert [shop.ask(), shop.ask()] == [0, 1]
 
 
@@ -127,7 +130,7 @@ def test_state_in_an_ordinary_object_is_named_and_left_as_it_is():
         def balance(self) -> int:
             return self.account.balance
 
-    bank = local(Bank)
+    bank = checked(Bank)
     bank.deposit(100)
     with pytest.warns(UserWarning, match=r"Bank.balance is not deterministic.*value of Bank.account differs.*in a container"):
         assert bank.balance() == 100

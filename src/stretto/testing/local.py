@@ -24,7 +24,7 @@ class Local:
     the clock.)
     """
 
-    def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = True) -> None:
+    def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = False) -> None:
         self._codec = ServiceCodec(service_class)
         self._machine = newest(service_class)
         self._machine.on_mistake = self._keep_mistake
@@ -58,7 +58,7 @@ class Local:
             difference = self._determinism.check(operation, self._now_ns, entropy, result)
             setstate(random_state)
             if difference is not None:
-                warnings.warn(f"{difference}. If a mock causes this, pass check_determinism=False to local", stacklevel=2)
+                warnings.warn(f"{difference}. If a mock causes this, call local without check_determinism", stacklevel=2)
         try:
             return self._codec.decode(name, result)
         except OperationFailed as failed:
@@ -69,7 +69,7 @@ class Local:
         self._mistake = error
 
 
-def local(service_class: type[Service], *, seed: int = 0, check_determinism: bool = True) -> Local:
+def local(service_class: type[Service], *, seed: int = 0, check_determinism: bool = False) -> Local:
     """The service without a cluster: calls go through encoding, execution and roll-back as on a replica, in this process.
 
         lock = local(Lock)
@@ -80,7 +80,7 @@ def local(service_class: type[Service], *, seed: int = 0, check_determinism: boo
     The clock starts at one second and moves on by a millisecond at each call, and by `advance(seconds)`. `seed`: seeds the
     service's randomness. Raises TypeError if the class is not a service.
 
-    Each call is also executed, undone and executed again on a second instance, and a UserWarning names a method whose effects differ.
-    So side effects outside the service, such as calls of a mock, happen three times. `check_determinism=False` turns that off.
+    With `check_determinism`, each call is also executed, undone and executed again on a second instance, and a UserWarning names a
+    method whose effects differ. Side effects outside the service, such as calls of a mock, then happen three times.
     """
     return Local(service_class, seed, check_determinism=check_determinism)
