@@ -77,10 +77,10 @@ class ValueType:
     __slots__ = ("_example", "_ordered", "_role", "_where", "declared", "decode", "exact")
 
     def __init__(self, declared: Any, where: str, role: str, *, key: bool = False) -> None:
+        self.exact: type = declared if declared in _EXACT else _NeverExact  # stored logs rely on an alias of float refusing NaN
         self.declared = declared = adapt(declared)
         self._where = where
         self._role = role
-        self.exact: type = declared if declared in _EXACT else _NeverExact
         info = _describe(declared, where)
         self._ordered: set[Any] = set()  # classes of bounds, and of their parts, that have passed `check_bound`
         if key:

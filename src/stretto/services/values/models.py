@@ -21,6 +21,8 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import msgspec
 from msgspec import inspect
 
+from stretto.services.values.aliases import is_alias, resolve_alias
+
 UNSET_KEY = "_unset"
 """The key that lists the fields missing from `model_fields_set`. No field of a model starts with an underscore."""
 
@@ -64,8 +66,10 @@ def _pydantic_name(declared: Any) -> str:
 
 
 def adapt(declared: Any, *, use_enum_values: bool = False) -> Any:
-    """Translate an annotation into one that msgspec understands. One that uses nothing of pydantic is returned as it is."""
+    """Translate an annotation into one that msgspec understands. One without pydantic's types and `type` aliases is returned as it is."""
     origin, arguments = get_origin(declared), get_args(declared)
+    if is_alias(declared) and _pydantic_name(declared) not in _RUNTIME_TYPES:
+        return adapt(resolve_alias(declared))  # `use_enum_values` would change the signatures of running services
     if use_enum_values and isinstance(declared, EnumType):
         return Literal[tuple(declared._value2member_map_)]
     if origin is None or origin is Literal:
@@ -75,15 +79,23 @@ def adapt(declared: Any, *, use_enum_values: bool = False) -> Any:
         return declared if inner is arguments[0] else Annotated[(inner, *arguments[1:])]
     adapted = tuple(adapt(argument, use_enum_values=use_enum_values) for argument in arguments)
     if origin in (Union, UnionType):
+        adapted = tuple(member for argument in adapted for member in _members_of(argument))
         origin, members = Union, tuple(member for member in adapted if member is not NoneType)
         if len(members) > 1 and all(map(is_model, members)):
             adapted = (_union_of(members), NoneType) if NoneType in adapted else (_union_of(members),)
     return declared if adapted == arguments else origin[adapted]
 
 
+def _members_of(adapted: Any) -> tuple[Any, ...]:
+    """The members of a union, or the type itself. An alias can put one union within another."""
+    if get_origin(adapted) in (Union, UnionType):
+        return tuple(member for argument in get_args(adapted) for member in _members_of(argument))
+    return adapted.members if isinstance(adapted, ModelUnion) else (adapted,)
+
+
 @cache
 def _union_of(members: tuple[Any, ...]) -> ModelUnion:
-    members = tuple(sorted(members, key=lambda member: member.__name__))  # `typing` caches unions regardless of their order
+    members = tuple(sorted(dict.fromkeys(members), key=lambda member: member.__name__))  # `typing` caches unions in any order
     return ModelUnion(" | ".join(member.__name__ for member in members), (), {"members": members})
 
 
