@@ -16,13 +16,15 @@ from rich.text import Text
 from stretto import catalog
 from stretto.cli.console import Console
 from stretto.cli.options import durability_option, json_option, protocol_option, service_option
-from stretto.cli.output import print_facts, print_json, writing
+from stretto.cli.output import echo, print_facts, print_json, writing
 from stretto.core import trace as traces
 from stretto.core.state_machine import StateMachine
 from stretto.lab.calibration import costs
 from stretto.lab.cli.options import degrade_option, faults_option, seed_option, settings_option
+from stretto.lab.diagram import svg
+from stretto.lab.diagram.recorder import MAX_STEPS, Recorder
 from stretto.lab.simulation.fabric import Fabric
-from stretto.lab.simulation.faults import FAULTS
+from stretto.lab.simulation.faults import ATTACKER, FAULTS
 from stretto.lab.simulation.faults.degradations import BEGIN, degradations_for
 from stretto.lab.simulation.load import short_bytes
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
@@ -73,6 +75,7 @@ def _releases(service: str) -> tuple[Callable[[], StateMachine], Callable[[], St
 @click.option("--checks/--no-checks", default=True, show_default=True, help="Check invariants after every step.")
 @click.option("--trace", "trace_file", type=click.Path(path_type=Path), help="Write a trace of all events to this file, as JSON lines.")
 @click.option("--history", "history_file", type=click.Path(path_type=Path), help="Write all calls and returns here, as JSON lines.")
+@click.option("--diagram", "diagram_file", type=click.Path(path_type=Path), help="Draw a short run as a space-time diagram, in SVG.")
 @json_option
 def command(
     protocol: str,
@@ -89,6 +92,7 @@ def command(
     changes: dict[str, str],
     trace_file: Path | None,
     history_file: Path | None,
+    diagram_file: Path | None,
     as_json: bool,
     **sizes: Any,
 ) -> int:
@@ -112,12 +116,16 @@ def command(
     spec = spec.with_settings(changes)
     if history_file is not None and not spec.checks:
         raise click.UsageError("--history needs the checks, without which no history is kept")
+    if diagram_file is not None and diagram_file.suffix.lower() != ".svg":
+        raise click.UsageError(f"--diagram writes SVG, but the file is {diagram_file}: give it the suffix .svg")
+    if diagram_file is not None and ATTACKER in spec.faults:
+        raise click.UsageError(f"--diagram cannot follow encrypted messages: leave out the fault {ATTACKER}")
     with ExitStack() as files:
         tracer = None if trace_file is None else _tracer(files.enter_context(_writable(trace_file)))
         history_lines = None if history_file is None else files.enter_context(_writable(history_file))
         began = process_time()
         simulation = simulation_of(spec, tracer)
-        result = simulation.run()
+        result = simulation.run() if diagram_file is None else _run_and_draw(simulation, diagram_file)
         seconds = process_time() - began
         if history_lines is not None:
             history_lines.writelines(history.to_lines(simulation.history))
@@ -128,6 +136,24 @@ def command(
     else:
         _print(result, speed)
     return 0 if result.violation is None else 1
+
+
+def _run_and_draw(simulation: Simulation, file: Path) -> SimulationResult:
+    spec, world = simulation.spec, simulation.world
+    recorder = Recorder(world)
+    result = simulation.run()
+    names = {machine.address: f"client {index}" for index, machine in enumerate(simulation.clients)}
+    names |= {spec.replicas + index: f"sequencer {index}" for index in range(spec.sequencers)}
+    names |= {address: f"replica {address}" for address in world.group}
+    names |= {address: "joining replica" for address in world.machines if address not in names}
+    title = f"{spec.protocol}, simulated with seed {spec.seed}" + (f": the first {MAX_STEPS} steps" if recorder.is_truncated else "")
+    caption = "Time runs downwards, not to scale. # marks the hash of the log. Amber executions are rolled back later."
+    picture = svg.draw(recorder.finish(), names, title, caption)
+    with writing(file):
+        file.write_text(picture, encoding="utf-8")
+    if recorder.is_truncated:
+        echo(f"{file} shows only the first {MAX_STEPS} steps; for a whole run, try --operations 2 --sessions 2", err=True)
+    return result
 
 
 def _writable(file: Path) -> IO[bytes]:
