@@ -66,6 +66,9 @@ _SHARE_OF_RESTORES = 0.1
 _SHARE_OF_OVERLOAD = 0.08
 """The share of runs with a backlog of requests, if the faults are drawn."""
 
+_SHARE_OF_UNEQUAL_DELAYS = 0.2
+"""The share of runs with far replicas, among those without overload, if the faults are drawn."""
+
 _SHARE_OF_OLD_FILES = 0.5
 """The share of runs with old files, among those whose members change."""
 
@@ -161,7 +164,30 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
     load = Random(f"overload/{seed}")
     if load.random() < (0 if fixed.faults else _SHARE_OF_OVERLOAD) or fixed.overload:
         spec = _overloaded(spec, load, fixed.operations)
+    elif not fixed.faults and (stream := Random(f"far/{seed}")).random() < _SHARE_OF_UNEQUAL_DELAYS:
+        spec = _with_far_replicas(spec, stream)
     return spec
+
+
+def _with_far_replicas(spec: SimulationSpec, random: Random) -> SimulationSpec:
+    """A copy in which a minority is far away. Half of the calls may be queries.
+
+    The calls are spread out and the faults are rarer, since a leader needs 40 sync intervals in one view to notice the distance.
+    """
+    far_ns = round(spec.timeouts.ns("leader_timeout") * log_uniform(random, 0.01, 0.1))
+    duration_ns = random.randint(60, 150) * spec.timeouts.ns("sync_interval")
+    return msgspec.structs.replace(
+        spec,
+        links=msgspec.structs.replace(spec.links, far_replicas=spec.replicas // 2, far_ns=far_ns),
+        strengths=_rarer_faults(spec),
+        queries=0.5,
+        think_ns=max(spec.think_ns, duration_ns * spec.sessions // spec.operations),
+        fault_ns=max(spec.fault_ns, duration_ns),
+    )
+
+
+def _rarer_faults(spec: SimulationSpec) -> dict[str, Strength]:
+    return {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / 5, 4)) for name, drawn in spec.strengths.items()}
 
 
 def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
@@ -176,10 +202,9 @@ def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) ->
     if random.random() < 0.5 and not spec.weather:  # under a degradation, even a single call may take longer
         timeout_ms = max(backlog_ns / 1e6 * random.uniform(0.5, 2), 10 * timeouts.client_retransmit_ms)
         timeouts = msgspec.structs.replace(timeouts, request_timeout_ms=round(timeout_ms, 3))
-    rarer = {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / 5, 4)) for name, drawn in spec.strengths.items()}
     return msgspec.structs.replace(
         spec,
-        strengths=rarer,
+        strengths=_rarer_faults(spec),
         clients=random.randint(3, 8),
         sessions=sessions,
         operations=operations or sessions * random.randint(3, 8),

@@ -83,6 +83,7 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `reorder`: the probability that a copy of a multicast is delayed, independently of other copies, so that later ones overtake it;
     - `reorder_delay`: how long it is delayed;
     - `between_replicas_ns`: how much longer a datagram takes from one replica to another, which makes their agreements dearer;
+    - `far_ns`: how much longer a datagram takes between one of the last `far_replicas` replicas and the other nodes, on plain links;
     - `spell_ns`: if it is not 0, the network alternates: undisturbed for that long, then disturbed by `loss` and `reorder` for that long.
 
     Only multicasts are delayed, as in the experiments of the NSDI'15 paper (section 6): protocols depend on the order of multicasts.
@@ -96,6 +97,8 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     reorder_delay: Delay = Delay("uniform", 100_000, 50_000)
     spell_ns: int = 0
     between_replicas_ns: int = 0
+    far_replicas: int = 1
+    far_ns: int = 0
 
     @property
     def disturbed(self) -> bool:
@@ -120,6 +123,8 @@ class DirectNetwork:
         self._skew = links.skew.sampler(random)
         self._group = tuple(group)
         self._between_replicas_ns = links.between_replicas_ns
+        self._far = frozenset(self._group[::-1][: links.far_replicas])
+        self._far_ns = links.far_ns
         self._others = {member: tuple(other for other in group if other != member) for member in group}
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
@@ -129,7 +134,8 @@ class DirectNetwork:
         if self._between_replicas_ns and source in self._others and (destination == GROUP or destination in self._others):
             sent += self._between_replicas_ns
         for receiver in self._others.get(source, self._group) if destination == GROUP else (destination,):
-            deliver(receiver, sent + skew())
+            is_far = self._far_ns and (source in self._far) != (receiver in self._far)
+            deliver(receiver, sent + skew() + (self._far_ns if is_far else 0))
 
 
 class DisturbedNetwork:
