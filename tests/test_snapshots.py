@@ -180,6 +180,10 @@ NOT_IN_SNAPSHOT = {
     "Replica.gate": "a table that never changes; whether it keeps requests follows from the timer `interrupted`",
     "Part.timers": "which timers a part has, always the same",
     "nopaxos.Sequencer.ignored": STATISTIC,
+    **{
+        f"adaptive.ResponseTimeMonitor.{name}": "only decides `slow_followers`, after more samples than a search takes"
+        for name in ("_awaited", "_interval_ns", "_next_sample_ns", "_position", "_samples")
+    },
     "speculative.SpeculativeClient._conflicts": STATISTIC,
     "speculative.Synchronisation.conflicts": STATISTIC,
     "speculative.Synchronisation._calm_rounds": PATIENCE,

@@ -76,7 +76,7 @@ def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str 
 
 def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, slow_followers
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     return {
@@ -85,6 +85,7 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> d
         "security": "keys" if config.keys else "none",
         "calls_complete": completes_calls(found),
         "one_round_trip_share": one_round_trip_share(config, members),
+        "slow_followers": slow_followers(config, members),
         "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
         "replicas": shown[: config.n],
         "sequencers": shown[config.n :],
@@ -100,7 +101,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
 
     from stretto.runtime.admin.health import observer_warnings, warned
     from stretto.runtime.admin.metrics import spoken_name
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, round_trip_line
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, round_trip_line, slow_followers
 
     table = Table(box=None, header_style="bold", pad_edge=False)
     for title in ("member", where, "role"):
@@ -118,6 +119,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
+    for follower in slow_followers(config, members):
+        lines.append(Text(f"slow path: {spoken_name(config, follower)} responds much later than a majority; check its link and disk"))
     return Group(table, *lines)
 
 

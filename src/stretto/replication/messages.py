@@ -608,6 +608,8 @@ class QueryReply(Message, frozen=True, array_like=True, tag=84, gc=False):
     hash: bytes
     results: tuple[bytes | None, ...]
     life: int = 0
+    matched: bool = False
+    """Whether the replica's whole log is known to be a prefix of its leader's. Only `adaptive` sets it."""
 
 
 MadeEvents: TypeAlias = tuple[tuple[int, str, bytes], ...]

@@ -204,3 +204,12 @@ def test_status_shows_the_share_of_the_latest_leader(share, capsys):
     show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=False)
     lines = [line.strip() for line in capsys.readouterr().out.splitlines() if "round trip" in line]
     assert lines == ([] if share is None else [f"one round trip: {share:.0%} of recent requests"])
+
+
+def test_status_names_the_slow_followers_of_the_latest_leader(capsys):
+    answers = members({"view": 3, "leader": 0, "slow_followers": [1]}, {"slow_followers": [2]}, {})
+    show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True)
+    assert msgspec.json.decode(capsys.readouterr().out)["slow_followers"] == [2]
+    show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=False)
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("slow path")]
+    assert "replica 2" in line

@@ -30,6 +30,9 @@ class SentQuery(msgspec.Struct, eq=False):
     calls: Sequence[Call]
     late_ns: int
     answers: dict[Address, QueryReply] = {}
+    """Stored with `matched` cleared, since a superquorum need not agree on that flag."""
+    matched: dict[Address, QueryReply] = {}
+    """The replies that had the flag."""
 
 
 class QueryCalls:
@@ -135,14 +138,17 @@ class QueryCalls:
             return False
         if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a cluster tag
             return False
-        replies = sent.answers
+        replies, matched = sent.answers, sent.matched
+        if reply.matched:
+            reply = matched[source] = msgspec.structs.replace(reply, matched=False)
         replies[source] = reply
-        leader = reply.view % self._n
+        has_leader = replies.get(reply.view % self._n) == reply
         votes = countOf(replies.values(), reply)
-        if self._completes(votes, replies.get(leader) == reply):
+        majority = self._n // 2 + 1
+        if self._completes(votes, has_leader) or (has_leader and countOf(matched.values(), reply) >= majority):
             self._finish(sent, reply)
-        elif votes < len(replies) and not self._can_complete(replies):
-            self._fail([sent])
+        elif votes < len(replies) and (len(matched) >= majority or not self._can_complete(replies)):
+            self._fail([sent])  # matched logs differ on the slow path, where the other replicas may be far away or down
         return True
 
     def _can_complete(self, replies: dict[Address, QueryReply]) -> bool:
@@ -198,6 +204,9 @@ class QueryCalls:
     def snapshot(self) -> Any:
         """The fields as canonical plain data."""
         now_ns = self._port.now_ns
-        sent = [[sent.query, now_ns >= sent.late_ns, sorted(sent.answers.items())] for _, sent in sorted(self._sent.items())]
+        sent = [
+            [sent.query, now_ns >= sent.late_ns, sorted(sent.answers.items()), sorted(sent.matched.items())]
+            for _, sent in sorted(self._sent.items())
+        ]
         counts = self._since_operation, self.life
         return [[call.operation for call in self._waiting], sent, self._failures, now_ns >= self._resumes_ns, *counts]

@@ -57,6 +57,8 @@ class LogEvents:
     - `log_requested()`: we lead, and a follower's log differs from ours or lacks entries.
     - `differs()`: we follow, and our log reaches the position that the leader has announced, but in
       another order.
+    - `sent(position)`: we lead, and have sent or announced our log up to there to all followers.
+    - `responded(follower, position)`: we lead, and this follower has our log up to there.
     """
 
     committed: Callable[[int, int], None]
@@ -64,6 +66,8 @@ class LogEvents:
     acknowledged: Callable[[bool], None] = ignore_event
     log_requested: Callable[[], None] = ignore_event
     differs: Callable[[], None] = ignore_event
+    sent: Callable[[int], None] = ignore_event
+    responded: Callable[[Address, int], None] = ignore_event
 
 
 class LeaderLog(Part):
@@ -183,6 +187,7 @@ class LeaderLog(Part):
             if (size := log.size_at(self.prepared + len(entries)) - log.size_at(self.prepared)) >= LARGE_BYTES:
                 self._note_in_transit(self.prepared + 1, size)
             self.prepared += len(entries)
+        self.events.sent(self.prepared)
         self._commit_alone()
 
     def _note_in_transit(self, first: int, size: int) -> None:
@@ -220,6 +225,7 @@ class LeaderLog(Part):
                 self._commit_what_a_majority_has()
         self.view_change.note_entered(source, incarnation)
         self.events.acknowledged(message.diverged)
+        self.events.responded(source, message.position)
         return None
 
     def _commit_alone(self) -> None:
@@ -253,6 +259,7 @@ class LeaderLog(Part):
         hashes = hash_at(prepared), hash_at(committed)
         outcome = self.outcomes.agreed_outcome(committed)
         group.send_to_peers(Heartbeat(group.incarnations, group.view, prepared, hashes[0], committed, hashes[1], outcome, self.slow_path))
+        self.events.sent(prepared)
 
     def on_get_log(self, source: Address, message: GetLog) -> None:
         """Send a follower the entries that it lacks."""

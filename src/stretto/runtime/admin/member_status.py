@@ -160,6 +160,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The number of requests that this process has rolled back."""
     one_round_trip_share: float | None = None
     """At a leader, the share of recent requests that took one round trip, from 0 to 1."""
+    slow_followers: list[int] = []
+    """At a leader, the followers whose response times keep it on the slow path."""
     awaited_s: float = 0.0
     """For how long a client has been retransmitting a request while nothing was committed."""
     queued_requests: int = 0
