@@ -62,7 +62,7 @@ def is_text_class(kind: Any) -> bool:
 
 
 def _pydantic_name(declared: Any) -> str:
-    return getattr(declared, "__name__", "") if getattr(declared, "__module__", "").startswith("pydantic") else ""
+    return getattr(declared, "__name__", "") if str(getattr(declared, "__module__", "")).startswith("pydantic") else ""
 
 
 def adapt(declared: Any, *, use_enum_values: bool = False) -> Any:
