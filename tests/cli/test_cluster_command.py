@@ -27,7 +27,7 @@ from stretto.cli.output import print_table
 from stretto.core.config import load_config
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports
-from stretto.services.values.json import to_json
+from stretto.services.values.json import JsonType, to_json
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("cluster")
@@ -107,12 +107,12 @@ def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
 
 @pytest.mark.parametrize(("text", "value"), [(r'"a\/b"', "a/b"), (r'"\ud83d\ude00"', "\U0001f600"), ("'a'", "a")])
 def test_json_argument_is_parsed_as_json(text, value):
-    assert _value("name", str, text) == value
+    assert _value("name", JsonType(str), text) == value
 
 
 @pytest.mark.parametrize("text", ["1.10", "90071992547409.93", "0.123456789012345678"])
 def test_a_decimal_argument_keeps_its_digits(text):
-    assert str(_value("amount", Decimal | None, text)) == text
+    assert str(_value("amount", JsonType(Decimal | None), text)) == text
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -121,9 +121,9 @@ class Order(msgspec.Struct, frozen=True):
 
 
 def test_a_misspelt_field_of_an_argument_is_refused():
-    assert _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "count": 5}]}') == {"a": [Order("tea", 5)]}
+    assert _value("orders", JsonType(dict[str, list[Order]]), '{"a": [{"item": "tea", "count": 5}]}') == {"a": [Order("tea", 5)]}
     with pytest.raises(click.UsageError, match="there is no field 'cuont'"):
-        _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "cuont": 5}]}')
+        _value("orders", JsonType(dict[str, list[Order]]), '{"a": [{"item": "tea", "cuont": 5}]}')
 
 
 @dataclass(frozen=True)
@@ -151,9 +151,9 @@ class Short(msgspec.Struct, frozen=True, array_like=True, tag="short"):
     ],
 )
 def test_no_kind_of_argument_drops_a_field(kind, good, bad):
-    _value("name", kind, good)
+    _value("name", JsonType(kind), good)
     with pytest.raises(click.UsageError, match="there is no field"):
-        _value("name", kind, bad)
+        _value("name", JsonType(kind), bad)
 
 
 def test_a_table_shows_brackets_and_colons_as_they_are(capsys):
@@ -164,11 +164,11 @@ def test_a_table_shows_brackets_and_colons_as_they_are(capsys):
 
 
 def test_undecodable_argument_is_passed_as_bytes():
-    assert _value("key", bytes, "\udcff") == b"\xff"
+    assert _value("key", JsonType(bytes), "\udcff") == b"\xff"
 
 
 def test_text_for_a_bytearray_is_not_read_as_base64():
-    assert _value("key", bytearray, "abcd") == b"abcd"
+    assert _value("key", JsonType(bytearray), "abcd") == b"abcd"
 
 
 def test_a_result_as_json_may_have_any_keys():

@@ -20,7 +20,7 @@ from pydantic import BaseModel, Field, create_model
 
 from stretto import Cell, List, Map, OperationFailed, OutOfMemory, Service, SortedMap, combine, operation, query
 from stretto.services.service import ServiceCodec, newest
-from stretto.services.values.json import from_json, schema_components, to_json
+from stretto.services.values.json import JsonType, to_json
 from stretto.testing import check_service, local
 
 K = TypeVar("K")
@@ -257,15 +257,12 @@ def test_dict_cannot_bypass_the_validators_of_a_model():
 
 
 def test_json_uses_validators_and_aliases():
-    users = from_json(b'[{"userName": "Ada", "pet": {"kind": "dog"}}]', list[User])
+    users = JsonType(list[User]).from_json(b'[{"userName": "Ada", "pet": {"kind": "dog"}}]')
     assert json.loads(to_json(users)) == [{"id": str(users[0].id), "userName": "Dr Ada", "pet": {"kind": "dog"}, "tags": []}]
     with pytest.raises(msgspec.ValidationError, match="age: Input should be greater"):
-        from_json(b'{"userName": "a", "age": 1}', User)
+        JsonType(User).from_json(b'{"userName": "a", "age": 1}')
     with pytest.raises(msgspec.ValidationError, match="no field 'tag'"):
-        from_json(b'{"userName": "a", "tag": []}', User)
-    (schema, _), definitions = schema_components([list[User], Tree])
-    assert schema["items"]["required"] == ["userName"]
-    assert definitions.keys() == {"Cat", "Dog", "Tree"}
+        JsonType(User).from_json(b'{"userName": "a", "tag": []}')
 
 
 def test_signature_describes_the_fields():

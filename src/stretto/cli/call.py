@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 from ast import literal_eval
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,7 +15,8 @@ from stretto.cli.calling import find_service
 from stretto.cli.options import TakingDashes, client_service_option, json_option, source_or_gateway_option
 from stretto.cli.output import echo
 from stretto.core.cluster_url import ConfigSource
-from stretto.services.values.json import from_literal, to_json, unknown_fields
+from stretto.core.errors import StrettoError
+from stretto.services.values.json import JsonSignature, JsonType, UnknownField
 
 if TYPE_CHECKING:
     from stretto.services.signatures import Method
@@ -48,20 +48,25 @@ def command(source: ConfigSource | str, service_name: str | None, method: str, a
         return
     if method not in methods:
         raise click.UsageError(f"{service.__name__} has no method {method!r}; it has {', '.join(sorted(methods))}")
-    values = _values(methods[method], arguments)
+    types = JsonSignature.of(service, method)
+    values = _values(methods[method], types, arguments)
     with connect() as cluster:
         result = cluster.call(getattr(service, method), *values)
     if as_json:
-        echo(to_json({"result": result}))
+        try:
+            text = types.result.to_json(result)
+        except ValueError as error:
+            raise StrettoError(f"the call has completed, but its result cannot be written as JSON: {error}") from None
+        echo(f'{{"result":{text}}}')
     elif result is not None:
         echo(repr(result))
 
 
-def _values(method: Method, texts: Sequence[str]) -> list[Any]:
+def _values(method: Method, types: JsonSignature, texts: Sequence[str]) -> list[Any]:
     """Parse the arguments by the method's annotations. Raises click.UsageError, which names an invalid one."""
     if len(texts) > len(method.parameters):
         raise click.UsageError(f"too many arguments ({len(texts)}) for {method.signature()}")
-    values = [_value(name, kind, text) for (name, kind), text in zip(method.parameters.items(), texts, strict=False)]
+    values = [_value(name, kind, text) for (name, kind), text in zip(types.parameters.items(), texts, strict=False)]
     try:
         method.encode(values, {})
     except TypeError as error:
@@ -69,20 +74,17 @@ def _values(method: Method, texts: Sequence[str]) -> list[Any]:
     return values
 
 
-def _value(name: str, kind: Any, text: str) -> Any:
+def _value(name: str, kind: JsonType, text: str) -> Any:
     """The first interpretation of the text that has this type."""
     reason = ""
     for meaning in _meanings(text):
         try:
-            value = from_literal(meaning, kind)
+            value = kind.from_literal(meaning)
+            return kind.from_literal(text) if isinstance(value, Decimal) and isinstance(meaning, float) else value  # the float is rounded
+        except UnknownField as error:
+            raise click.UsageError(f"{name}: {error}") from None
         except (msgspec.ValidationError, UnicodeEncodeError) as error:
             reason = reason or str(error)
-        else:
-            if unknown := unknown_fields(meaning, kind):
-                raise click.UsageError(f"{name}: there is no field {unknown[0]!r}")
-            with suppress(InvalidOperation):  # the text has quotes
-                return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
-            return value
     raise click.UsageError(f"{name}: invalid value {text!r}: {reason}")
 
 

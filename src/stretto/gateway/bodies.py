@@ -50,11 +50,13 @@ def _check_size(size: int, max_bytes: int) -> None:
         raise RequestTooLarge(f"the body exceeds the gateway's limit of {max_bytes} bytes: send less at a time")
 
 
-def check_depth(body: bytes) -> None:
-    """Raise InvalidRequest if JSON text is nested deeper than MAX_DEPTH. Takes linear time."""
-    if body.count(b"[") + body.count(b"{") <= MAX_DEPTH:
+def check_structure(body: bytes, max_request_bytes: int) -> None:
+    """Refuse JSON text that is nested deeper than MAX_DEPTH, or has more values than a call has bytes. Takes linear time."""
+    if len(body) <= max_request_bytes and body.count(b"[") + body.count(b"{") <= MAX_DEPTH:
         return
     outside_strings = b"".join(body.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
+    if outside_strings.count(b",") >= max_request_bytes:
+        raise RequestTooLarge(f"the body has more values than fit into max_request_bytes, which is {max_request_bytes}: send fewer")
     depths = accumulate(1 if bracket in b"[{" else -1 for bracket in re.sub(rb"[^][{}]+", b"", outside_strings))
     if any(depth > MAX_DEPTH for depth in depths):
         raise InvalidRequest(f"the body is nested more than {MAX_DEPTH} levels deep")

@@ -23,7 +23,7 @@ from stretto.gateway.streams import EventStreams, Format
 from stretto.runtime.net.users import User
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
-from stretto.services.values.json import to_json
+from stretto.services.values.json import JsonSignature, to_json
 
 _JSON_EXPANSION = 8
 """How many times larger than `max_request_bytes` a body may be: JSON has escapes, base64 and names."""
@@ -38,21 +38,28 @@ class JsonApi:
         self._backend = backend
         self._streams = streams
         self._codec = ServiceCodec(service)
-        self._max_bytes = _JSON_EXPANSION * max_request_bytes
+        self._max_request_bytes = max_request_bytes
+        self._types_of = cache(partial(JsonSignature.of, service))
         self._describe = cache(partial(describe, service, has_password))
 
     async def call(self, method: Method, request: web.BaseRequest, user: User) -> web.Response:
         if not method.is_query:
             check_may_write(user)
         timeout_ns = _timeout_ns(request) if request.query_string else None
-        operation = encode_call(method, await read_body(request, JSON, self._max_bytes))
+        body, types = await read_body(request, JSON, _JSON_EXPANSION * self._max_request_bytes), self._types_of(method.name)
+        operation = encode_call(method, types, body, self._max_request_bytes)
         result = await self._backend.execute(operation, timeout_ns, method.reads)
         try:
-            return json_response(to_json({"result": self._codec.decode(method.name, result)}).encode())
+            value = self._codec.decode(method.name, result)
         except OperationFailed as error:
             if result.startswith(FAILURE) or method.is_query:
                 raise
             raise OutcomeUnknown(f"the operation has happened, but the gateway has other code than the replicas: {error}") from None
+        try:
+            return json_response(b'{"result":%b}' % types.result.to_json(value).encode())
+        except ValueError as error:
+            fault = f"the result of {method.name} cannot be written as JSON: {error}"
+            raise (OperationFailed(fault) if method.is_query else OutcomeUnknown(f"the operation has happened, but {fault}")) from None
 
     async def events(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
         _check_parameters(request, "topic", "after")

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
-from typing import Any, TypeAlias
 
 from stretto.client.http.wire import ErrorBody
 from stretto.core.config import LONGEST_MS
 from stretto.gateway.arguments import required_parameters
 from stretto.gateway.responses import EVENT_STREAM, JSON
+from stretto.gateway.schemas import Schema, Schemas
 from stretto.services.service import Service
 from stretto.services.signatures import Method
-from stretto.services.values.json import schema_components
+from stretto.services.values.json import JsonSignature, JsonType
 from stretto.services.versions import code_version
-
-Schema: TypeAlias = dict[str, Any]
 
 _ERRORS = {
     "409": "The method raised an ApplicationError. Nothing has changed.",
@@ -40,11 +37,11 @@ _EVENTS = {
 
 
 def describe(service: type[Service], has_password: bool) -> Schema:
-    methods = service.__stretto_methods__.values()
-    types = [kind for method in methods for kind in (*method.parameters.values(), method.result_type)]
-    (error, *schemas), components = schema_components([ErrorBody, *types], "#/components/schemas/{name}")
-    remaining = iter(schemas)
-    calls = {f"/call/{method.name}": {"post": _operation(service, method, remaining)} for method in methods}
+    methods, error = service.__stretto_methods__, JsonType(ErrorBody)
+    signatures = {name: JsonSignature.of(service, name) for name in methods}
+    parameters = [kind for types in signatures.values() for kind in types.parameters.values()]
+    schemas = Schemas(parameters, [error, *(types.result for types in signatures.values())])
+    calls = {f"/call/{name}": {"post": _operation(service, method, signatures[name], schemas)} for name, method in methods.items()}
     schemes = ("basic", "bearer") if has_password else ()
     return {
         "openapi": "3.1.0",
@@ -52,18 +49,17 @@ def describe(service: type[Service], has_password: bool) -> Schema:
         "paths": {**calls, "/events": {"get": _EVENTS}},
         "security": [{scheme: []} for scheme in schemes],
         "components": {
-            "schemas": components,
-            "responses": {f"Error{status}": _body(text, error) for status, text in _ERRORS.items()},
+            "schemas": schemas.definitions,
+            "responses": {f"Error{status}": _body(text, schemas.of[error]) for status, text in _ERRORS.items()},
             "securitySchemes": {scheme: {"type": "http", "scheme": scheme} for scheme in schemes},
         },
     }
 
 
-def _operation(service: type[Service], method: Method, schemas: Iterator[Schema]) -> Schema:
-    """Takes from `schemas` those of the method's parameters, and then that of its result."""
+def _operation(service: type[Service], method: Method, types: JsonSignature, schemas: Schemas) -> Schema:
     required = required_parameters(method)
-    arguments = _object({name: next(schemas) for name in method.parameters}, required)
-    result = _object({"result": next(schemas)}, ["result"])
+    arguments = _object({name: schemas.of[kind] for name, kind in types.parameters.items()}, required)
+    result = _object({"result": schemas.of[types.result]}, ["result"])
     return {
         "operationId": method.name,
         "description": inspect.getdoc(getattr(service, method.name)) or "",

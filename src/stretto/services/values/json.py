@@ -1,56 +1,129 @@
 """Arguments and results as JSON, for callers that do not have the Python types.
 
-Here a pydantic model behaves as in a web framework: its validators, aliases and serializers apply.
+Here pydantic behaves as in a web framework: its constraints, validators, aliases and serializers apply.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
-from functools import cache, reduce
-from operator import or_
-from typing import Any
+import warnings
+from collections.abc import Callable
+from math import inf
+from typing import Any, NamedTuple, Self, get_type_hints
 
 import msgspec
 from msgspec import inspect
 
-from stretto.services.values.models import ModelUnion, dec_hook, dump_hook, expand, is_model
+from stretto.services.values.json_scan import Scan
+from stretto.services.values.models import ModelUnion, adapt, dec_hook, dump_hook, is_model
+from stretto.services.values.validation import instance_adapter, mentions_pydantic, model_adapter, needs_msgspec
+
+_MAX_REASONS = 10
+"""The most of pydantic's errors that a message lists."""
+
+_parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 
-def from_json(text: bytes | msgspec.Raw, declared: Any) -> Any:
-    """Decode JSON to a parameter's type. Raises msgspec.DecodeError if it does not fit, or has a field that the type would drop."""
-    try:
-        value = msgspec.json.decode(text, type=declared, dec_hook=_validate)
-        unknown = unknown_fields(msgspec.json.decode(text), declared)
-    except (UnicodeDecodeError, RecursionError) as error:
-        raise msgspec.DecodeError(str(error)) from None
-    if unknown:
-        raise msgspec.ValidationError(f"there is no field {unknown[0]!r}")
-    return value
+class UnknownField(msgspec.ValidationError):
+    """An argument has a field that its type would drop."""
 
 
-def from_literal(data: Any, declared: Any) -> Any:
-    """Convert a parsed literal of Python or JSON to a parameter's type. Raises msgspec.ValidationError if it does not fit."""
-    return msgspec.convert(data, declared, builtin_types=(bytes, bytearray, memoryview), dec_hook=_validate)
+class JsonType:
+    """The JSON form of a parameter or a result.
+
+    Pydantic reads, writes and describes an annotation that mentions it. If the annotation `needs_msgspec`, then msgspec does so outside of
+    the models, and pydantic checks the constraints afterwards.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        self.declared = adapt(annotation)
+        self.adapter: Any = None
+        """The TypeAdapter, if the whole annotation is pydantic's."""
+        self._constraints: Any = None
+        self._info = inspect.type_info(self.declared)
+        if mentions_pydantic(annotation):
+            from pydantic import TypeAdapter
+
+            try:
+                if needs_msgspec(annotation):
+                    self._constraints = instance_adapter(annotation)
+                else:
+                    self.adapter = TypeAdapter(annotation)
+            except ImportError as error:  # EmailStr needs a further package
+                warnings.warn(f"the constraints of {annotation} are not checked: {error}", stacklevel=1)
+
+    def from_json(self, text: bytes, max_bytes: float = inf) -> Any:
+        """Raises msgspec.DecodeError if the text does not fit, and RequestTooLarge if its records cannot be encoded in `max_bytes`."""
+        try:
+            scan = Scan(max_bytes)
+            data = scan.visit(_parse(text), self._info)
+            if scan.has_quoted:
+                text = msgspec.json.encode(data)
+            if self.adapter is not None:
+                return self._checked(_validated(self.adapter.validate_json, text), scan)
+            return self._checked(msgspec.json.decode(text, type=self.declared, dec_hook=_decode_custom), scan)
+        except (UnicodeDecodeError, RecursionError) as error:
+            raise msgspec.DecodeError(str(error)) from None
+
+    def from_literal(self, data: Any) -> Any:
+        """Convert a parsed literal of Python or JSON. Raises msgspec.ValidationError if it does not fit."""
+        scan = Scan()
+        scan.visit(data, self._info)
+        if self.adapter is None:
+            value = msgspec.convert(data, self.declared, builtin_types=(bytes, bytearray, memoryview), dec_hook=_decode_custom)
+            return self._checked(value, scan)
+        try:
+            text = json.dumps(data)
+        except TypeError as error:
+            raise msgspec.ValidationError(str(error)) from None
+        return self._checked(_validated(self.adapter.validate_json, text), scan)
+
+    def _checked(self, value: Any, scan: Scan) -> Any:
+        if scan.unknown:
+            raise UnknownField(f"there is no field {scan.unknown[0]!r}")
+        return value if self._constraints is None else _validated(self._constraints.validate_python, value)
+
+    def to_json(self, value: Any) -> str:
+        """Raises ValueError with the reason if the value has no JSON form."""
+        try:
+            return to_json(value if self.adapter is None else self.adapter.dump_python(value, mode="json", by_alias=True, warnings=False))
+        except UnicodeDecodeError:
+            remedy = 'set ser_json_bytes="base64" and val_json_bytes="base64" in its model_config'
+            raise ValueError(f"a pydantic model has bytes that are not UTF-8: {remedy}") from None
+        except (TypeError, RecursionError) as error:
+            raise ValueError(str(error)) from None
 
 
-def _validate(kind: Any, data: Any) -> Any:
-    if not (is_model(kind) or isinstance(kind, ModelUnion)):
-        return dec_hook(kind, data)
+class JsonSignature(NamedTuple):
+    """The types of a method as it declares them. Those of `Method` lack some of pydantic's constraints."""
+
+    parameters: dict[str, JsonType]
+    result: JsonType
+
+    @classmethod
+    def of(cls, service: Any, name: str) -> Self:
+        hints = get_type_hints(getattr(service, name), include_extras=True)
+        return cls({each: JsonType(hints[each]) for each in service.__stretto_methods__[name].parameters}, JsonType(hints["return"]))
+
+
+def _decode_custom(kind: Any, data: Any) -> Any:
+    if is_model(kind) or isinstance(kind, ModelUnion):
+        return _validated(model_adapter(kind).validate_json, json.dumps(data))
+    return dec_hook(kind, data)
+
+
+def _validated(validate: Callable[[Any], Any], data: Any) -> Any:
+    """Run a validator of pydantic. Raises msgspec.ValidationError, whose text has one line."""
     from pydantic import ValidationError
 
     try:
-        return _adapter(kind).validate_json(json.dumps(data))
-    except ValidationError as error:  # its own text has several lines
-        reasons = (f"{'.'.join(map(str, each['loc'])) or kind.__name__}: {each['msg']}" for each in error.errors())
-        raise ValueError("; ".join(reasons)) from None
-
-
-@cache
-def _adapter(kind: Any) -> Any:
-    from pydantic import TypeAdapter
-
-    return TypeAdapter(reduce(or_, kind.members) if isinstance(kind, ModelUnion) else kind)
+        return validate(data)
+    except ValidationError as error:
+        errors = error.errors(include_url=False, include_context=False, include_input=False)[:_MAX_REASONS]
+        reasons = (f"{'.'.join(map(str, each['loc']))}: {each['msg']}" if each["loc"] else each["msg"] for each in errors)
+        raise msgspec.ValidationError("; ".join(reasons)) from None
+    except TypeError as error:  # pydantic passes it on from a validator
+        raise msgspec.ValidationError(str(error)) from None
 
 
 def to_json(value: Any) -> str:
@@ -67,82 +140,3 @@ def _with_text_keys(value: Any) -> Any:
     if isinstance(value, dict):
         return {key if isinstance(key, str) else json.dumps(key): _with_text_keys(item) for key, item in value.items()}
     return [*map(_with_text_keys, value)] if isinstance(value, list | tuple) else value
-
-
-def schema_components(types: Sequence[Any], ref_template: str = "#/$defs/{name}") -> tuple[tuple[dict[str, Any], ...], dict[str, Any]]:
-    """Return the JSON schema of each type, and the definitions that they refer to, as `msgspec.json.schema_components` does."""
-    definitions: dict[str, Any] = {}
-
-    def describe(kind: Any) -> dict[str, Any]:
-        if not (is_model(kind) or isinstance(kind, ModelUnion)):
-            return {"type": "string"}
-        schema: dict[str, Any] = _adapter(kind).json_schema(ref_template=ref_template.replace("{name}", "{model}"))
-        definitions.update(schema.pop("$defs", {}))
-        return schema
-
-    schemas, components = msgspec.json.schema_components(types, schema_hook=describe, ref_template=ref_template)
-    return schemas, definitions | components
-
-
-def unknown_fields(given: Any, declared: Any) -> list[Any]:
-    """The names, or else positions, of the fields in the plain data `given` that are dropped when it gets this type."""
-    if not isinstance(given, dict | list | tuple):
-        return []
-    try:
-        kind = _type_info(declared)
-    except TypeError:  # an annotation is not hashable
-        kind = inspect.type_info(declared)
-    return _unknown_fields(given, kind)
-
-
-_type_info = cache(inspect.type_info)
-
-
-def _unknown_fields(given: Any, kind: inspect.Type) -> list[Any]:
-    unknown: list[Any] = []
-    parts: Iterable[tuple[Any, inspect.Type]] = ()
-    match kind, given:
-        case inspect.CustomType(cls=model), dict() if is_model(model) and (names := _input_names(model)) is not None:
-            unknown = [key for key in given if key not in names]
-            parts = [(item, names[key]) for key, item in given.items() if key in names]
-        case inspect.Metadata(), _:
-            parts = [(given, kind.type)]
-        case inspect.UnionType(), _:
-            parts = [(given, each) for each in kind.types]
-        case inspect.StructType(array_like=False, tag_field=str(name)), dict() if given.get(name, kind.tag) != kind.tag:
-            pass  # it is another struct of a union
-        case inspect.StructType(array_like=True), list() | tuple() if kind.tag is None or kind.tag in given[:1]:
-            items = given[kind.tag is not None :]
-            unknown = list(range(len(kind.fields) + 1, len(items) + 1))
-            parts = zip(items, (field.type for field in kind.fields), strict=False)
-        case inspect.StructType(array_like=False) | inspect.DataclassType() | inspect.TypedDictType(), dict():
-            fields = {field.encode_name: field.type for field in kind.fields}
-            unknown = [key for key in given if key not in fields and key != getattr(kind, "tag_field", None)]
-            parts = [(item, fields[key]) for key, item in given.items() if key in fields]
-        case inspect.DictType(), dict():
-            parts = [(item, kind.value_type) for item in given.values()]
-        case inspect.CollectionType(), list() | tuple():
-            parts = [(item, kind.item_type) for item in given]
-        case inspect.TupleType(), list() | tuple():
-            parts = zip(given, kind.item_types, strict=False)
-        case inspect.NamedTupleType(), list() | tuple():
-            parts = zip(given, (field.type for field in kind.fields), strict=False)
-    return unknown + [field for part in parts for field in _unknown_fields(*part)]
-
-
-@cache
-def _input_names(model: Any) -> dict[str, inspect.Type] | None:
-    """The keys that a model reads from its input, with their types; None if it may read any."""
-    config, validators = model.model_config, model.__pydantic_decorators__.model_validators.values()
-    if config.get("extra") or model.__pydantic_root_model__ or any(validator.info.mode != "after" for validator in validators):
-        return None
-    record: Any = expand(inspect.CustomType(model))
-    names = {}
-    for field in record.fields:
-        alias = model.model_fields[field.name].validation_alias or field.name
-        if not isinstance(alias, str):
-            return None
-        names[alias] = field.type
-        if config.get("populate_by_name") or config.get("validate_by_name"):
-            names[field.name] = field.type
-    return names

@@ -1,0 +1,160 @@
+"""Which annotations are pydantic's to validate. Only the JSON boundary validates, so logs replay whatever the constraints are."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from functools import cache, partial, reduce
+from importlib.util import find_spec
+from operator import or_
+from types import UnionType
+from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from stretto.services.values.models import ModelUnion, is_model
+
+_PACKAGES = ("pydantic", "pydantic_core", "annotated_types")
+_OTHER_JSON = (bytes, bytearray, memoryview, timedelta, Any, list, tuple, dict)
+"""Pydantic writes these otherwise than msgspec does; the last four may hold the others."""
+
+
+def mentions_pydantic(annotation: Any) -> bool:
+    """Whether any part of an annotation is a model, type or constraint of pydantic."""
+    return any(map(_is_of_pydantic, _parts(annotation))) and find_spec("pydantic") is not None
+
+
+def needs_msgspec(annotation: Any) -> bool:
+    """Whether a part outside of all models is unknown to pydantic, or would get another JSON form from it."""
+    return any(
+        any(part is kind for kind in _OTHER_JSON)
+        or isinstance(part, msgspec.Meta)
+        or _has_aliases(part)
+        or (isinstance(part, type) and issubclass(part, msgspec.Struct | dict))
+        or (get_origin(part) is dict and get_origin(get_args(part)[0]) is tuple)
+        for part in _parts(annotation)
+    )
+
+
+def _has_aliases(part: Any) -> bool:
+    fields = part.__pydantic_fields__.values() if _is_pydantic_dataclass(part) else [part] if _is_field_info(part) else []
+    return any(field.validation_alias or field.serialization_alias for field in fields)
+
+
+def _is_pydantic_dataclass(kind: Any) -> bool:
+    return isinstance(kind, type) and dataclasses.is_dataclass(kind) and hasattr(kind, "__pydantic_validator__")
+
+
+def _is_of_pydantic(part: Any) -> bool:
+    return is_model(part) or _is_pydantic_dataclass(part) or str(getattr(part, "__module__", "")).partition(".")[0] in _PACKAGES
+
+
+def _parts(annotation: Any) -> Iterator[Any]:
+    """The annotation, and the types and metadata in it, except those within models."""
+    seen: dict[int, Any] = {}  # by identity, since metadata need not be hashable
+    waiting = [annotation]
+    while waiting:
+        part = _resolved(waiting.pop())
+        if id(part) not in seen:
+            seen[id(part)] = part
+            yield part
+            origin = get_origin(part)
+            waiting += [*get_args(part), *_fields(part).values(), *([origin] if _fields(origin) else [])]
+
+
+def _resolved(annotation: Any) -> Any:
+    """The type behind a NewType, a `type` statement, or the qualifier of a TypedDict's key."""
+    if get_origin(annotation) in (Required, NotRequired):
+        return _resolved(get_args(annotation)[0])
+    inner = getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None)
+    return annotation if inner is None or get_origin(annotation) or _is_of_pydantic(annotation) else _resolved(inner)
+
+
+def _fields(kind: Any) -> dict[str, Any]:
+    """The annotated fields of a dataclass, struct, named tuple or TypedDict; none for anything else."""
+    if not (isinstance(kind, type) and (dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct | tuple | dict))):
+        return {}
+    hints = get_type_hints(kind, include_extras=True)
+    if not dataclasses.is_dataclass(kind):
+        return {name: hints[name] for name in getattr(kind, "__struct_fields__", hints)}
+    return {
+        field.name: Annotated[hints[field.name], field.default] if _is_of_pydantic(field.default) else hints[field.name]
+        for field in dataclasses.fields(kind)
+    }
+
+
+@cache
+def model_adapter(kind: Any) -> Any:
+    """The TypeAdapter of a model or a `ModelUnion`."""
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(reduce(or_, kind.members) if isinstance(kind, ModelUnion) else kind)
+
+
+def instance_adapter(annotation: Any) -> Any:
+    """A TypeAdapter whose `validate_python` applies an annotation's constraints to a value that msgspec has decoded."""
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(_for_instances(annotation), config={"arbitrary_types_allowed": True})
+
+
+def _for_instances(annotation: Any) -> Any:
+    """Replace each record by a check of its class and fields. Models have been validated while they were decoded."""
+    from pydantic import AfterValidator
+
+    annotation = _resolved(annotation)
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    kind: Any = origin or annotation
+    if origin is Annotated:
+        metadata = [each for each in arguments[1:] if not getattr(each, "discriminator", None)]
+        return Annotated[(_for_instances(arguments[0]), *metadata, None)]
+    if is_model(kind):
+        return Any
+    if _fields(kind):
+        return Annotated[Any, AfterValidator(partial(_validate_record, kind))]
+    if not arguments or origin is Literal:
+        return annotation
+    generic: Any = Union if origin is UnionType else origin
+    return generic[tuple(map(_for_instances, arguments))]
+
+
+def _validate_record(kind: Any, record: Any) -> Any:
+    if not isinstance(record, dict if issubclass(kind, dict) else kind):  # it is another member of a union
+        raise ValueError(f"expected {kind.__name__}")
+    return _record_validator(kind)(record)
+
+
+@cache
+def _record_validator(kind: Any) -> Callable[[Any], Any]:
+    from pydantic import TypeAdapter
+    from typing_extensions import TypedDict  # pydantic requires it, and refuses that of Python 3.11
+
+    if _is_pydantic_dataclass(kind):
+        aliases = {name: field.validation_alias for name, field in kind.__pydantic_fields__.items()}
+        names = {name: alias if isinstance(alias, str) else name for name, alias in aliases.items()}
+        return lambda record: kind(**{alias: value for name, alias in names.items() if not _is_field_info(value := getattr(record, name))})
+    fields = {name: _for_instances(hint) for name, hint in _fields(kind).items() if mentions_pydantic(hint)}
+    shape = TypedDict(kind.__name__, fields, total=False)  # type: ignore[misc]
+    shape.__pydantic_config__ = {"arbitrary_types_allowed": True, "populate_by_name": True}  # type: ignore[attr-defined]
+    adapter: Any = TypeAdapter(shape)
+
+    def validate(record: Any) -> Any:
+        if isinstance(record, dict):
+            return record | adapter.validate_python(record)
+        values = adapter.validate_python({name: getattr(record, name) for name in fields})
+        if hasattr(record, "_replace"):
+            return record._replace(**values)
+        assign: Any = msgspec.structs.force_setattr if isinstance(record, msgspec.Struct) else object.__setattr__
+        for name, value in values.items():
+            assign(record, name, value)
+        return record
+
+    return validate
+
+
+def _is_field_info(value: Any) -> bool:
+    """Whether this is a `Field(...)`. msgspec takes that for the default of an omitted field."""
+    from pydantic.fields import FieldInfo
+
+    return isinstance(value, FieldInfo)
