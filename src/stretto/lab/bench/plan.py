@@ -22,6 +22,15 @@ _DRAWN_OPERATIONS = 65_536
 """Enough that each key is put or deleted among them. They are sent repeatedly, and a key that is only appended to would grow forever."""
 
 
+def operation_for(service: str) -> str:
+    """The kind of operation that measures a cluster of this service. Raises ConfigurationError if there is none."""
+    for operation, known in SERVICES.items():
+        if known == service:
+            return operation
+    reason = f"the cluster runs {service}, and there is a load only for {SERVICES[KV]} and {_NULL_MACHINE}; measure with your own clients"
+    raise ConfigurationError(reason, key="--config")
+
+
 @dataclass(frozen=True)
 class Plan:
     """One measurement.
@@ -37,7 +46,8 @@ class Plan:
     - `memory`: the resident memory of the replicas is sampled;
     - `rate_ops_s`: the operations a second of an open loop, over all client processes. They are due at random times (a Poisson
       process); None: closed loops;
-    - `seed`: determines these times, and the operations.
+    - `seed`: determines these times, and the operations;
+    - `key_prefix`: the beginning of every key that the load uses.
     """
 
     client_processes: int = 1
@@ -54,6 +64,7 @@ class Plan:
     rate_ops_s: float | None = None
     seed: int = 0
     signal: str = "kill"
+    key_prefix: str = ""
 
     def validate(self, config: ClusterConfig) -> Plan:
         """This plan, if it fits a cluster of that configuration. Raises ConfigurationError that names the option."""
@@ -104,7 +115,7 @@ class Plan:
         from stretto.lab.models.kv_workload import workload
 
         random = Random(f"{self.seed}/{process}")
-        return [workload(random) for _ in range(_DRAWN_OPERATIONS)]
+        return [workload(random, prefix=self.key_prefix.encode()) for _ in range(_DRAWN_OPERATIONS)]
 
     def gaps_ns(self, process: int) -> Iterator[int]:
         """An endless stream of the times between the due operations of this client process, in an open loop.

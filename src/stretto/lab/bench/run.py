@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import secrets
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
 
+from stretto import connect
+from stretto.apps.kv import KeyValueStore
 from stretto.catalog import check, protocol
 from stretto.core.config import ClusterConfig, Durability, Order
+from stretto.core.errors import StrettoError
 from stretto.lab.bench.latency_floor import latency_floor_us
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress, measure, own_cluster
-from stretto.lab.bench.plan import SERVICES, Plan
+from stretto.lab.bench.plan import KV, SERVICES, Plan
 from stretto.lab.bench.report import Figures, figures_of
 from stretto.runtime.local.cluster import loopback_config
 
@@ -65,6 +72,29 @@ def run(
     if with_floor:
         progress("measuring the latency floor", None)
         floor = latency_floor_us(config, plan.operations(0)[0])
-    with own_cluster(config, progress) if is_own else nullcontext() as cluster:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(own_cluster(config, progress)) if is_own else None
+        if not is_own and plan.operation == KV:
+            plan = replace(plan, key_prefix=stack.enter_context(_temporary_keys(config)))
         figures = figures_of(plan, config, measure(plan, config, cluster, progress, profile=profile))
     return figures | {"latency_floor_us": floor, "measured_on": machine}
+
+
+@contextmanager
+def _temporary_keys(config: ClusterConfig) -> Iterator[str]:
+    """A prefix that neither the store's users nor another measurement has, whatever the seed. Its keys are deleted afterwards."""
+    prefix = f"bench-{secrets.token_hex(8)}/"
+    try:
+        yield prefix
+    finally:
+        try:
+            _delete_keys(config, prefix.encode())
+        except StrettoError as error:
+            print(f"warning: cannot clean up ({error}); delete any keys that begin with {prefix}", file=sys.stderr)
+
+
+def _delete_keys(config: ClusterConfig, prefix: bytes) -> None:
+    with connect(config) as cluster:
+        while items := cluster.call(KeyValueStore.scan, prefix):
+            for deletion in [cluster.start(KeyValueStore.delete, key) for key, _ in items]:
+                deletion.result()
