@@ -46,6 +46,22 @@ MUTANTS = (
         adaptive(3),
     ),
     Mutant(
+        "adaptive-prepare-follows-a-later-view",
+        "A Prepare must continue the log, which a state transfer may have replaced",
+        _LOG,
+        "if self._matched < self.state.committed and not self._continues_our_log(message):",
+        "if False:",
+        scenario("test_logs_of_two_views.py::test_prepare_of_the_old_leader_is_not_appended_to_a_checkpoint_of_a_later_view"),
+    ),
+    Mutant(
+        "adaptive-merge-drops-the-fast-path",
+        "The merge keeps the entries that a superquorum may have, after the matched ones",
+        "stretto.replication.views.merge",
+        "kept + supported(extending, position, summary, merge_support)",
+        "kept",
+        scenario("test_logs_of_two_views.py::test_fast_path_call_keeps_its_position_if_only_the_next_leader_has_another_order"),
+    ),
+    Mutant(
         "adaptive-commit-quorum-too-small",
         "The leader commits what f followers have matched, not one fewer",
         _LOG,

@@ -33,6 +33,7 @@ from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.rsm.sessions import identity
 from stretto.replication.rto import LARGE_BYTES, Backoff, transfer_ns
 from stretto.replication.views.failure_detector import FailureDetector
+from stretto.replication.views.merge import hash_after
 from stretto.replication.views.view_change import ViewChange
 
 MAX_OUT_OF_ORDER = 1_000
@@ -306,6 +307,9 @@ class LeaderLog(Part):
 
     def _take_over(self, message: Prepare) -> None:
         """Take over the entries that we lack. If they are many, execute and commit them in batches, to limit the undo data."""
+        if self._matched < self.state.committed and not self._continues_our_log(message):
+            self.group.ignore("entries that a later view has replaced")
+            return
         while True:
             new = message.entries[self.matched + 1 - message.first :]
             part = new[: self.state.affordable(len(new))]
@@ -316,6 +320,16 @@ class LeaderLog(Part):
         if self.pending and not self.slow_path:
             self.pending.accept_all()
             self.forwarding.compare(self.matched)
+
+    def _continues_our_log(self, message: Prepare) -> bool:
+        """Whether the entries that we lack, if any, follow our matched ones.
+
+        Positions alone do not show that after a state transfer, which may have brought the committed entries of a later view.
+        """
+        known = self.matched + 1 - message.first
+        if known >= len(message.entries):
+            return True
+        return self.state.log.matches(self.matched, hash_after(message.previous_hash, message.entries[:known]))
 
     def _continue_with(self, new: list[Request]) -> None:
         """Make our log continue as the leader's does. If it already does, the entries after those stay."""

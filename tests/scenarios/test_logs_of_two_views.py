@@ -1,0 +1,59 @@
+"""Schedules in which the logs of an old and a new view disagree."""
+
+import pytest
+from acting import MS, open_sessions, operations
+
+from stretto import catalog
+from stretto.core.config import Limits
+from stretto.core.state_machine import NullMachine
+from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint, Prepare, Request
+from stretto.testing.stage import Stage
+
+
+def test_fast_path_call_keeps_its_position_if_only_the_next_leader_has_another_order():
+    """No replica has matched the entry. It survives only because most of the merged logs have it."""
+    stage = Stage(catalog.protocol("adaptive"), 5, NullMachine)
+    one, other = open_sessions(stage, 2)
+    first = stage.replicas[0].state.log.last + 1
+    stage.call(other, b"late")
+    stage.deliver(Request, to=1)
+    stage.lose()
+    handle = stage.call(one, b"fast")
+    stage.settle()
+    assert handle in stage.results
+    assert operations(stage.replicas[1], first) == [b"late", b"fast"]
+    stage.crash(0)
+    stage.run(500 * MS)
+    assert stage.replicas[1].group.is_leader
+    assert [operations(replica, first) for replica in stage.replicas[1:]] == [[b"fast", b"late"]] * 4
+
+
+def avoids_r4(flight):
+    return 4 not in (flight.source, flight.destination)
+
+
+@pytest.mark.parametrize("calls", range(12, 16))  # so that one checkpoint falls between the Prepare's entries
+@pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
+def test_prepare_of_the_old_leader_is_not_appended_to_a_checkpoint_of_a_later_view(protocol, calls):
+    """r4 lags, and keeps r0's entries [y x] for later. View 1 commits [x], and r4 fetches that state while it is still in view 0."""
+    stage = Stage(catalog.protocol(protocol), 5, NullMachine, limits=Limits(checkpoint_operations=4))
+    clients, lagging = [stage.client(), stage.client()], stage.replicas[4]
+    for number in range(calls):
+        stage.call(clients[number % 2], b"filler")
+        stage.run(30 * MS, avoids_r4)
+    stage.call(clients[1], b"y")
+    stage.deliver(Request, to=0)
+    stage.lose(source=clients[1].port.address)
+    stage.crash(clients[1].port.address)
+    stage.call(clients[0], b"x")
+    stage.run(30 * MS, lambda flight: isinstance(flight.message, Prepare if flight.destination == 4 else Request))
+    fetches = FetchCheckpoint | Fetch
+    stage.run(25 * MS, lambda flight: {flight.source, flight.destination} == {0, 4} and not isinstance(flight.message, fetches))
+    stage.crash(0)
+    stage.run(500 * MS, avoids_r4)
+    stage.run(500 * MS, lambda flight: flight.destination != 4 or isinstance(flight.message, CheckpointChunk | Entries))
+    assert (lagging.view, lagging.metrics()["checkpoints_installed"]) == (0, 1)
+    handle = stage.call(clients[0], b"z")
+    stage.run(500 * MS)
+    assert handle in stage.results
+    assert lagging.state.log.last_hash == stage.replicas[1].state.log.last_hash
