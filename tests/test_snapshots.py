@@ -216,7 +216,10 @@ NOT_IN_SNAPSHOT = {
     "ReplicatedState._due": "only a lower bound, which is computed again",
     "ReplicatedState.on_checkpoint": "for observers",
     **dict.fromkeys(("ReplicatedState.has_batch", "Shared.wish"), NEWS),
-    **{f"CommitBatch.{name}": NEWS for name in ("installed", "events", "newer_version", "configured", "skipped", "checkpoint")},
+    **{
+        f"CommitBatch.{name}": NEWS
+        for name in ("installed", "events", "newer_version", "newer_cluster_version", "configured", "skipped", "checkpoint")
+    },
     "Effects.outcomes": "computed from the results when it is asked for",
     "nopaxos.NoPaxosClient._sequencers": CONSTANT,
     "nopaxos.SequencerSession._addresses": CONSTANT,

@@ -37,7 +37,8 @@ def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     """Show the members of a cluster, and what is wrong with it, from any machine that reaches them.
 
     For each member: its role, its view, how many requests it lags behind, its clock offset and error bound, its durability, and
-    the active version of the service. Exit status 1 unless all of them serve as one cluster, and calls complete.
+    the active version of the service. The cluster version follows, with the replicas and observers that lack the next one.
+    Exit status 1 unless all of them serve as one cluster, and calls complete.
     """
     from stretto.runtime.admin.status import ask_present_members
 
@@ -75,14 +76,17 @@ def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str 
 
 
 def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
+    from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
     from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, slow_followers
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
+    versions = cluster_versions(members[: config.n], observers)
     return {
         "config": str(source),
         **{key: getattr(config, key) for key in ("protocol", "service", "durability")},
         "security": "keys" if config.keys else "none",
+        "cluster_version": None if versions is None else versions._asdict(),
         "calls_complete": completes_calls(found),
         "one_round_trip_share": one_round_trip_share(config, members),
         "slow_followers": slow_followers(config, members),
@@ -99,6 +103,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     from rich.table import Table
     from rich.text import Text
 
+    from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import observer_warnings, warned
     from stretto.runtime.admin.metrics import spoken_name
     from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, round_trip_line, slow_followers
@@ -121,6 +126,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         lines.insert(0, Text(round_trip_line(share)))
     for follower in slow_followers(config, members):
         lines.append(Text(f"slow path: {spoken_name(config, follower)} responds much later than a majority; check its link and disk"))
+    if (versions := cluster_versions(members[: config.n], observers)) is not None:
+        lines.insert(0, Text(str(versions)))
     return Group(table, *lines)
 
 

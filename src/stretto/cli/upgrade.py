@@ -1,4 +1,4 @@
-"""`stretto upgrade`: activate a newer version of the service."""
+"""`stretto upgrade`: activate a newer version of the service, or a newer cluster version."""
 
 from __future__ import annotations
 
@@ -12,46 +12,104 @@ from stretto.cli.asking import ask_leader, load_present
 from stretto.cli.options import json_option, source_option
 from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ConfigSource
+from stretto.core.errors import ClusterUnavailable
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
 
 _PAUSE_SECONDS = 0.05
 
+_RETRY_SECONDS = 1.0
+"""The time after which the leader is asked again: a view change may drop its proposal, and a restarted replica reports to it that late."""
+
+_MAX_REFUSALS = 3
+
 
 @click.command()
 @source_option
+@click.option("--cluster", is_flag=True, help="Raise the cluster version instead. This cannot be undone.")
 @click.option("--without", multiple=True, type=click.IntRange(0), metavar="INDEX", help="Proceed without this replica; may be repeated.")
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
-def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_json: bool) -> int:
+def command(source: ConfigSource, cluster: bool, without: tuple[int, ...], timeout: float, as_json: bool) -> int:
     """Activate the newest version of the service that the replicas' code supports.
 
     The cluster does that by itself once all replicas support the version. Use this command to retry a failed upgrade, or to
     proceed without replicas that are down or will be replaced later. A replica whose code is older than the active version stops.
+
+    With --cluster, finish an upgrade of Stretto itself: its new rules apply from then on, and earlier releases can no longer run a replica
+    or an observer, or open the data. The cluster version never rises by itself.
+
     Exit status 1 if the version is not active afterwards.
     """
     from stretto.catalog import protocol_for
-    from stretto.replication.messages import Upgrade, UpgradeReply
 
     config = load_present(source)
     protocol_for(config)
     for index in without:
         if index >= config.n:
             raise click.UsageError(f"--without {index}: the replicas are 0 to {config.n - 1}")
-    reply = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without), UpgradeReply, timeout))
-    members = [index for index in range(config.n) if index not in without]
-    if reply.reason and _is_newest(config, reply.version, members):
-        reason = ""  # already active, as after a concurrent or repeated command
-    else:
-        reason = reply.reason or _wait_until_active(config, reply.version, timeout)
+    version, reason = (_upgrade_cluster if cluster else _upgrade_service)(config, without, timeout)
     if as_json:
-        print_json({"version": reply.version, "active": not reason, "reason": reason or None})
+        print_json({"cluster_version" if cluster else "version": version, "active": not reason, "reason": reason or None})
     elif not reason:
-        echo(f"version {reply.version} is active")
+        echo(f"{'cluster version' if cluster else 'version'} {version} is active")
     if reason:
         echo(f"stretto: {reason}", err=True)
     return 1 if reason else 0
+
+
+def _upgrade_cluster(config: ClusterConfig, without: tuple[int, ...], timeout_s: float) -> tuple[int, str]:
+    """Raise the cluster version. Returns the newest one, and why it is not active; empty if it is."""
+    from stretto.runtime.admin.cluster_versions import cluster_versions
+    from stretto.runtime.admin.status import ask_members, ask_observers, statuses_of
+
+    replicas = ask_members(config)[: config.n]
+    versions = cluster_versions(replicas, ask_observers(config, replicas))
+    if versions is None:
+        raise ClusterUnavailable("no replica is in service; see stretto status")
+    newest = versions.newest
+    if versions.active == newest:
+        return newest, ""
+    if outdated := versions.outdated_replicas:  # even despite --without: as the leader, release 0.2 would upgrade the service instead
+        return newest, f"replicas {outdated} do not support cluster version {newest}; upgrade Stretto there, or stop them and use --without"
+    if absent := [index for index, status in enumerate(statuses_of(replicas)) if not status.in_service and index not in without]:
+        return newest, f"replicas {absent} are not in service; start them, or use --without"
+    reason = _raise_cluster_version(config, newest, without, timeout_s)
+    if not reason:
+        for address in versions.outdated_observers:
+            echo(f"stretto: the observer at {address} does not support cluster version {newest}, and stops; upgrade it", err=True)
+    return newest, reason
+
+
+def _raise_cluster_version(config: ClusterConfig, version: int, without: tuple[int, ...], timeout_s: float) -> str:
+    """Ask the leader until a majority has this cluster version. Returns why it is not active; empty if it is."""
+    from stretto.replication.messages import Upgrade, UpgradeReply
+    from stretto.runtime.admin.status import ask_members, statuses_of
+
+    deadline, refusals = time.monotonic() + timeout_s, 0
+    while (left_s := deadline - time.monotonic()) > 0:
+        reply = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without, cluster_version=version), UpgradeReply, left_s))
+        retry_at = min(deadline, time.monotonic() + _RETRY_SECONDS)
+        while time.monotonic() < retry_at:
+            if sum(status.cluster_version >= version for status in statuses_of(ask_members(config))) > config.n // 2:
+                return ""
+            time.sleep(_PAUSE_SECONDS)
+        refusals += bool(reply.reason)
+        if reply.reason and (refusals == _MAX_REFUSALS or retry_at == deadline):
+            return reply.reason
+    return f"cluster version {version} is not active after {timeout_s:g} seconds, and may still become so; see stretto status"
+
+
+def _upgrade_service(config: ClusterConfig, without: tuple[int, ...], timeout_s: float) -> tuple[int, str]:
+    """Activate the service's newest version. Returns the version that the leader names, and why the upgrade failed; empty if it did not."""
+    from stretto.replication.messages import Upgrade, UpgradeReply
+
+    reply = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without), UpgradeReply, timeout_s))
+    members = [index for index in range(config.n) if index not in without]
+    if reply.reason and _is_newest(config, reply.version, members):
+        return reply.version, ""  # already active, as after a concurrent or repeated command
+    return reply.version, reply.reason or _wait_until_active(config, reply.version, timeout_s)
 
 
 def _is_newest(config: ClusterConfig, active: int, members: list[int]) -> bool:

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from stretto.core.membership import HostPort, Membership
 
 RANDOM_BITS = 24
@@ -19,6 +21,11 @@ CLUSTER_TAG_BITS = 16
 FIRST = 1
 """The number of a replica's first start."""
 
+UNATTENDED = 1 << RANDOM_BITS
+"""The bit of a first incarnation that marks an empty bootstrap by the command line alone. It has no bits of a cluster ID there."""
+
+_VERSION_SHIFT, _VERSION_MASK = RANDOM_BITS + 1, 0xFF
+
 
 def new_incarnation(start: int, cluster_id: bytes, random_bits: int) -> int:
     """The incarnation of a replica's start number `start`. `cluster_id` is empty while it is unknown.
@@ -26,6 +33,16 @@ def new_incarnation(start: int, cluster_id: bytes, random_bits: int) -> int:
     The random bits tell two starts apart that took the same number.
     """
     return (start << CLUSTER_TAG_BITS | int.from_bytes(cluster_id[-CLUSTER_TAG_BITS // 8 :])) << RANDOM_BITS | random_bits
+
+
+def with_cluster_version(first: int, cluster_version: int) -> int:
+    """Mark a first incarnation with the cluster version at which its replica wants the new cluster to begin."""
+    return first | cluster_version - 1 << _VERSION_SHIFT
+
+
+def initial_cluster_version(first: Sequence[int]) -> int:
+    """The cluster version at which a cluster with these first incarnations begins. No restart or upgrade changes them."""
+    return 1 + min(incarnation >> _VERSION_SHIFT & _VERSION_MASK for incarnation in first)
 
 
 def start_number(incarnation: int) -> int:

@@ -266,6 +266,20 @@ class AlarmMachine(StateMachine, Protocol):
 
 
 @runtime_checkable
+class ClusterVersionMachine(StateMachine, Protocol):
+    """A state machine whose outcomes depend on the cluster version; see `stretto.core.cluster_version`."""
+
+    def set_cluster_version(self, cluster_version: int) -> None:
+        """Follow this version's rules from now on. All replicas call this at the same position; it is no part of a snapshot."""
+
+
+def set_cluster_version(machine: StateMachine, cluster_version: int) -> None:
+    """Give any machine the cluster version, if it depends on that."""
+    if isinstance(machine, ClusterVersionMachine):
+        machine.set_cluster_version(cluster_version)
+
+
+@runtime_checkable
 class QueryableMachine(StateMachine, Protocol):
     """A state machine that can answer operations without a log entry, if they only read."""
 
@@ -355,6 +369,7 @@ _OPTIONAL = (
     "restored",
     "raise_shortages",
     "set_memory_alarm",
+    "set_cluster_version",
 )
 """The attributes that the protocols above add to StateMachine, except `version`, which changes."""
 

@@ -33,7 +33,7 @@ from stretto.core.node import Message
 from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, Configuration, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
-from stretto.replication.rsm.checkpoint import Head, Piece
+from stretto.replication.rsm.checkpoint import Head, Piece, encode_segment
 from stretto.replication.rsm.log import EMPTY_HASH, Log, chain
 from stretto.replication.rsm.sessions import Opening, SessionRecord, session_name
 
@@ -244,7 +244,7 @@ def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) ->
     machine = _encode((1, list(_decode_containers(image.machine).items()))) if cluster.is_service else image.machine
     configuration = Configuration(1, cluster.max_sessions, max_result_bytes=_ANY_RESULT_BYTES)
     head = Head(0, position, 0, configuration, 1)
-    data = _encode(Piece(head, sessions, machine))
+    data = encode_segment(Piece(head, sessions, machine))
     return StoredChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
 
 

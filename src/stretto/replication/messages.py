@@ -70,6 +70,9 @@ class Request(Message, frozen=True, array_like=True, tag=1, gc=False):
     operations: Annotated[tuple[bytes, ...], Meta(max_length=MAX_OPERATIONS)]
 
 
+ClusterVersion = Annotated[int, Meta(ge=1, lt=1 << 31)]
+
+
 class Configuration(Struct, frozen=True, array_like=True, gc=False):
     """The settings, besides the operations themselves, that decide their outcomes. They are part of the replicated state.
 
@@ -85,6 +88,8 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     membership: Membership | None = None
     memory_alarm: bool = False
     """Whether operations that grow the state fail; see `stretto.replication.reconfig.memory_alarm`."""
+    cluster_version: ClusterVersion = 1
+    """See `stretto.core.cluster_version`."""
 
 
 class PeerMessage(Message, frozen=True, array_like=True, gc=False):
@@ -267,7 +272,7 @@ class ViewBegins(ViewMessage, frozen=True, array_like=True, tag=73, gc=False):
 class CodeVersion(PeerMessage, frozen=True, array_like=True, tag=74, gc=False):
     """A replica to all, from time to time: the version of my code, and the settings in my configuration file.
 
-    - `known`: the newest version that this replica's code knows, with the settings in its file;
+    - `known`: the newest service version and cluster version that this replica's code knows, with the settings in its file;
     - `version`: the version that is active here; `signature`: that version's signature in this replica's code;
     - `asks`: whether the sender still lacks this message from some member.
     """
@@ -304,6 +309,8 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     without: tuple[Address, ...]
     server_nonce: ServerNonce = b""
+    cluster_version: ClusterVersion | None = None
+    """The cluster version to activate instead. A leader of release 0.2 ignores this field, so it must not get such a request."""
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
@@ -345,6 +352,8 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     fetched_bytes: Position = 0
     is_in_memory: bool = False
     server_nonce: ServerNonce = b""
+    max_cluster_version: ClusterVersion = 1
+    """The newest cluster version that its release supports."""
 
 
 class JoinReply(Message, frozen=True, array_like=True, tag=108, gc=False):

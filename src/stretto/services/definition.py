@@ -82,6 +82,7 @@ class ServiceContext:
 
     __slots__ = (
         "asked_for_more",
+        "cluster_version",
         "containers",
         "copies",
         "entropy",
@@ -106,6 +107,7 @@ class ServiceContext:
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
         self.random: Random | None = None
+        self.cluster_version = 1  # the machine sets it after the service's `__init__`, whose effects must not depend on it
         self.memory_alarm = False
         self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
 

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_allocation_failure
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
@@ -82,7 +83,8 @@ class ServiceMachine:
         self.code_version = code_version(service_class)
         self._signatures: dict[int, tuple[str, ...]] = {}
         self._bind(self._instances[0])
-        self._show(1)
+        self.version = 1
+        self.set_cluster_version(CLUSTER_VERSION)
 
     def _bind(self, instance: ServiceInstance) -> None:
         """Send calls to this instance. Its fields are copied, since every call reads them."""
@@ -124,6 +126,12 @@ class ServiceMachine:
     def set_memory_alarm(self, is_raised: bool) -> None:
         """See AlarmMachine."""
         self._context.memory_alarm = is_raised
+        self._show(self.version)
+
+    def set_cluster_version(self, cluster_version: int) -> None:
+        """See ClusterVersionMachine. A machine outside a cluster has the newest."""
+        for instance in self._instances:
+            instance.context.cluster_version = cluster_version
         self._show(self.version)
 
     def _unknown(self, tag: str) -> bytes:

@@ -30,7 +30,19 @@ STEADY = Links(Delay("constant", 20_000), Delay("constant", 0))
 DISK = DiskTimes(Delay("constant", 10_000), Delay("constant", 30_000))
 
 
-ELSEWHERE = ("attacker", "old_copy", "damaged_state", "roll_out", "skip", "low_memory", "member", "old_file", "restore", *OF_SECONDS)
+ELSEWHERE = (
+    "attacker",
+    "old_copy",
+    "damaged_state",
+    "roll_out",
+    "cluster_upgrade",
+    "skip",
+    "low_memory",
+    "member",
+    "old_file",
+    "restore",
+    *OF_SECONDS,
+)
 """These need keys, replicas, or seconds: `test_run`, `test_members`, `test_restores` and `test_wrong_clocks` have them."""
 
 

@@ -364,6 +364,14 @@ def test_newer_code_is_rolled_out() -> None:
     assert {metrics["version"] for metrics in result.metrics} == {2}
 
 
+def test_a_run_crosses_the_rise_of_the_cluster_version() -> None:
+    strengths = {"cluster_upgrade": Strength(5)}
+    spec = msgspec.structs.replace(RESTARTS, service=KEY_VALUE_STORE, faults=tuple(strengths), strengths=strengths)
+    result = simulation_of(spec).run()
+    assert (result.violation, result.struck) == (None, {"cluster_upgrade": 1})
+    assert {metrics["cluster_version"] for metrics in result.metrics} == {2}
+
+
 def test_skipped_operations_have_not_happened() -> None:
     """The run compares the clients' results with the log."""
     assert "operation skipped" in run_with_fault("skip", frequency=0.2).events

@@ -15,6 +15,7 @@ from stretto.core.config import Limits, Timeouts
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.faults import (
     APART_FROM_MEMBER,
+    CLUSTER_UPGRADE,
     LOW_MEMORY,
     MEMBER,
     NO_MULTICAST,
@@ -57,8 +58,14 @@ _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
 
+_EXTRAS = (CLUSTER_UPGRADE, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
+"""The faults that `_with_extras` draws."""
+
 _SHARE_OF_ALARMS = 0.15
 """The share of runs with memory alarms. It is small, since refused writes test little else."""
+
+_SHARE_OF_UPGRADES = 0.3
+"""The share of runs that begin at the first cluster version, and raise it."""
 
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
@@ -101,11 +108,7 @@ def draw_spec(
     drawn: Literal["memory", "disk"] = random.choice(("memory", "disk"))
     durability = fixed.durability or drawn
     possible = [name for name in faults_for(durability, sequencers) if not fixed.faults or name in fixed.faults]
-    faults = tuple(
-        name
-        for name in possible
-        if name not in (LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
-    )
+    faults = tuple(name for name in possible if name not in _EXTRAS and random.random() < _likelihood(fixed))
     pace = between(0.05, 1)
     timeouts, links, costs = _draw_timeouts(random, pace), _draw_links(random), _draw_costs(random)
     replicas, operations = random.choice(sizes) if sizes else 1, round(between(30, 600))
@@ -154,8 +157,9 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
-    if LOW_MEMORY in possible and (stream := Random(f"{LOW_MEMORY}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_ALARMS):
-        spec = _with_fault(spec, LOW_MEMORY, stream, fixed)
+    for name, share in ((LOW_MEMORY, _SHARE_OF_ALARMS), (CLUSTER_UPGRADE, _SHARE_OF_UPGRADES)):
+        if name in possible and (stream := Random(f"{name}/{seed}")).random() < (likely if fixed.faults else share):
+            spec = _with_fault(spec, name, stream, fixed)
     slow = Random(f"seconds/{seed}")
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)

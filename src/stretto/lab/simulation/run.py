@@ -392,7 +392,8 @@ class Simulation:
             if self.spec.costs.execute_ns or self.spec.weather:
                 made = MeteredMachine(made, self.world.machines[port.address])
             if start.membership is None:
-                return protocol.replica(port, config, port.address, made, replace(start, backup=self._backup))
+                start = replace(start, backup=self._backup, cluster_version=self.spec.initial_cluster_version())
+                return protocol.replica(port, config, port.address, made, start)
             index = start.membership.replicas.index((f"replica-{port.address}", 1))
             return protocol.replica(port, config.with_members(start.membership), index, made, start)
 

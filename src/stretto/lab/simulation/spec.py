@@ -9,12 +9,13 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast, Order, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.fabric import Fabric
-from stretto.lab.simulation.faults import check_names, degradations
+from stretto.lab.simulation.faults import CLUSTER_UPGRADE, check_names, degradations
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Links
 from stretto.lab.simulation.world import Costs
@@ -46,6 +47,7 @@ _SINGLE = (
     "settle_ns",
     "identity_files",
     "cloud",
+    "cluster_version",
 )
 _TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk")
 
@@ -115,6 +117,12 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     disk: DiskTimes = DiskTimes()
     identity_files: bool = False
     cloud: Cloud = ""
+    cluster_version: int = 0
+    """The cluster version at the start; 0 for the default of `initial_cluster_version`."""
+
+    def initial_cluster_version(self) -> int:
+        """By default the newest. It is 1 if a fault is to raise it, and for the null service, whose outcomes it cannot change."""
+        return self.cluster_version or (1 if CLUSTER_UPGRADE in self.faults or self.service == NULL_SERVICE else CLUSTER_VERSION)
 
     def config(self) -> ClusterConfig:
         """The configuration that the nodes see."""
@@ -144,6 +152,8 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ConfigurationError(f"{self.queries} is not a fraction; use 0 to 1", key="queries")
         if self.sequencers < 0:
             raise ConfigurationError(f"{self.sequencers} is too small; 0 or more", key="sequencers")
+        if self.cluster_version > CLUSTER_VERSION:
+            raise ConfigurationError(f"{self.cluster_version} is too large; 1 to {CLUSTER_VERSION}", key="cluster_version")
         check_names(self.faults, self.durability, self.sequencers)
         degradations.check_names(self.weather, self.durability)
         for name in self.strengths:

@@ -24,6 +24,7 @@ from stretto.core.state_machine import (
     RestoredMachine,
     StateMachine,
     VersionedMachine,
+    set_cluster_version,
 )
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.logs import CONFIGURATION, OPENING
@@ -48,6 +49,8 @@ class CallObserver:
     def __init__(self, machine: Callable[[], StateMachine]) -> None:
         self.history: list[Operation] = []
         self._reference = machine()
+        self._cluster_version = 1
+        set_cluster_version(self._reference, self._cluster_version)
         self._previous_order: list[Operation] = []  # the order before the last restore
         self._time_ns = 0  # at which the last committed entry was executed
         self._begin_log()
@@ -190,6 +193,9 @@ class CallObserver:
     def _configured(self, position: int, entry: Any, results: Sequence[bytes]) -> None:
         machine = self._reference
         version, _, skipped, *others = msgspec.msgpack.decode(entry.operations[0])
+        if others[4:]:  # after cluster version 1, the service's version stands last
+            self._cluster_version, version = max(self._cluster_version, others[3]), others[-1]
+            set_cluster_version(machine, self._cluster_version)
         self._set_memory_alarm(others[2:3] == [True])  # the field `memory_alarm`, which is optional
         if isinstance(machine, VersionedMachine):
             expected = machine.change_version(max(version, machine.version), self._time_ns, entry.entropy)

@@ -244,7 +244,11 @@ class Reconfiguration(Part):
                 f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT."
                 " If it is running, it contacts other members: restart it with the current file, and without data from before a restore"
             )
-        in_memory = [_text(host_port) for host_port in wanted if host_port not in staying and self.joining[host_port].join.is_in_memory]
+        new = [self.joining[host_port].join for host_port in wanted if host_port not in staying]
+        active = self.state.configuration.cluster_version
+        if outdated := [_text(join.place) for join in new if join.max_cluster_version < active]:
+            return f"cluster version {active} is active, which the release at {', '.join(outdated)} lacks; upgrade Stretto there"
+        in_memory = [_text(join.place) for join in new if join.is_in_memory]
         if in_memory and self._config.durability == "disk":
             return (
                 f'the leader has durability "disk", but not {", ".join(in_memory)}: a power cut could lose acknowledged calls. Start new'

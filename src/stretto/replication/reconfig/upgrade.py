@@ -10,14 +10,21 @@ stops if f+1 others contradict it.
 
 A new or restored cluster serves no call before that entry: its views stay behind the configuration
 barrier. If a member stays silent, a majority decides without it.
+
+The cluster version (`stretto.core.cluster_version`) changes by the same kind of entry, but only at
+an operator's request, since earlier releases cannot go on after it. A new cluster's first entry
+sets the one that its bootstrap has asked for.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
+from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
+from stretto.core.incarnations import initial_cluster_version
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import FAILURE, VersionedMachine
@@ -70,7 +77,8 @@ class Versions(Part):
 
     def _known(self, machine: VersionedMachine) -> Configuration:
         """The configuration that our code and our file ask for."""
-        return Configuration(machine.code_version, **{name: getattr(self._limits, name) for name in _SETTINGS})
+        settings = {name: getattr(self._limits, name) for name in _SETTINGS}
+        return Configuration(machine.code_version, cluster_version=CLUSTER_VERSION, **settings)
 
     def enter_view(self) -> None:
         """See `Part`. Send our CodeVersion soon."""
@@ -179,38 +187,66 @@ class Versions(Part):
         if version <= self.state.attempted:
             version = present.version
         common = {}
+        if self._is_new():
+            common["cluster_version"] = min(initial_cluster_version(self.group.first), *(said.known.cluster_version for said in reported))
         for name in _SETTINGS:
             values = {getattr(said.known, name) for said in reported}
             if len(values) == 1:
                 common[name] = values.pop()
         return msgspec.structs.replace(present, version=version, **common)
 
+    def _is_new(self) -> bool:
+        """Whether the cluster has yet to commit the cluster version of its bootstrap."""
+        return not (self.state.committed or self.group.epoch) and initial_cluster_version(self.group.first) > 1
+
     def on_get_nonce(self, source: Address, message: GetNonce) -> None:
         """Give an operator the server nonce without which the gate refuses an upgrade, or any other command."""
         self.port.send(source, NonceReply(message.nonce, self.group.server_nonces.give(source)))
 
     def on_upgrade(self, source: Address, message: Upgrade) -> None:
-        """An operator asks for the newest version, without some members, or once more after an upgrade that failed."""
-        if role_of(source) is Role.ADMIN:
-            version, reason = self._upgradable(set(message.without))
+        """An operator asks for a cluster version, or for the service's newest version without some members or after a failure."""
+        present = self.state.configuration
+        members = [member for member in range(self.group.n) if member not in message.without]
+        if role_of(source) is not Role.ADMIN:
+            version, reason = present.version, "this command requires an admin key"
+        elif message.cluster_version:
+            version, reason = present.version, self.raise_cluster_version(message.cluster_version, members)
         else:
-            version, reason = self.state.configuration.version, "this command requires an admin key"
-        if not reason and not self._stamp_upgrade():
-            return  # the operator's node asks again
+            version, reason = self._upgradable(members)
+            if not reason:
+                if not self._stamp_upgrade():
+                    return  # the operator's node asks again
+                self.shared.want_view("configuration", configuration=msgspec.structs.replace(present, version=version))
         self.port.send(source, UpgradeReply(message.nonce, version, reason))
-        if not reason:
-            self.shared.want_view("configuration", configuration=msgspec.structs.replace(self.state.configuration, version=version))
 
-    def _upgradable(self, without: set[int]) -> tuple[int, str]:
-        """The version that can become active; or the active one, and why none can."""
-        group, active = self.group, self.state.configuration.version
-        members = [member for member in range(group.n) if member not in without]
+    def raise_cluster_version(self, cluster_version: int, members: Sequence[int]) -> str:
+        """As the leader, propose this cluster version, if these members support it. Returns why not; empty if it is proposed or active."""
+        present = self.state.configuration
+        if cluster_version <= present.cluster_version:
+            return ""
+        if reason := self._why_undecided(members):
+            return reason
+        if outdated := [member for member in members if self.reported[member].known.cluster_version < cluster_version]:
+            return f"replicas {outdated} do not support cluster version {cluster_version}; upgrade Stretto there"
+        self.shared.want_view("configuration", configuration=msgspec.structs.replace(present, cluster_version=cluster_version))
+        return ""
+
+    def _why_undecided(self, members: Sequence[int]) -> str:
+        """Why the code of these members cannot decide on an upgrade; empty if it can."""
+        group = self.group
         ready = group.current_voters(self.spoken)
         missing = [member for member in members if member not in ready]
         if len(members) < group.quorums.majority:
-            return active, f"these are not a majority: {len(members)} of {group.n} replicas"
+            return f"these are not a majority: {len(members)} of {group.n} replicas"
         if missing:
-            return active, f"the code version of replicas {missing} is unknown; start them, or upgrade without them"
+            return f"the code version of replicas {missing} is unknown; start them, or upgrade without them"
+        return ""
+
+    def _upgradable(self, members: Sequence[int]) -> tuple[int, str]:
+        """The version that can become active; or the active one, and why none can."""
+        active = self.state.configuration.version
+        if reason := self._why_undecided(members):
+            return active, reason
         version = min(self.reported[member].known.version for member in members)
         if version <= active:
             codes = ", ".join(f"replica {member}: {self.reported[member].known.version}" for member in members)
@@ -219,6 +255,8 @@ class Versions(Part):
 
     def tell(self, batch: CommitBatch) -> None:
         """Report the committed configurations. Stop if our code is too old for one."""
+        if batch.newer_cluster_version:
+            self.port.stop(unsupported(batch.newer_cluster_version))
         if batch.newer_version:
             assert self._machine is not None
             code_version = self._machine.code_version
@@ -241,7 +279,7 @@ class Versions(Part):
 
     def _shown(self) -> dict[str, int]:
         """The active configuration."""
-        return {name: getattr(self.state.configuration, name) for name in ("version", *_SETTINGS)}
+        return {name: getattr(self.state.configuration, name) for name in ("version", "cluster_version", *_SETTINGS)}
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `code_versions`: by member, the newest version that its code knows."""
@@ -249,6 +287,8 @@ class Versions(Part):
             return {}
         return {
             **self._shown(),
+            "max_cluster_version": CLUSTER_VERSION,
+            "is_new": self._is_new(),
             "attempted_version": self.state.attempted,
             "code_versions": {str(member): said.known.version for member, said in sorted(self.reported.items())},
         }

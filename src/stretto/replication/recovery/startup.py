@@ -35,7 +35,7 @@ import msgspec
 
 from stretto.core.bootstrap import Begin, BeginReply, advice
 from stretto.core.errors import ConfigurationError
-from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
+from stretto.core.incarnations import FIRST, RANDOM_BITS, UNATTENDED, new_incarnation, start_number, with_cluster_version
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Backup, Start
 from stretto.replication.group import HAS_STATE, Status
@@ -45,11 +45,6 @@ from stretto.replication.records import Known
 
 _NONCE_BITS = 32
 _SERVER_NONCE_BITS = 62
-_UNATTENDED = 1 << RANDOM_BITS
-"""The bit of a first incarnation that marks an empty bootstrap by the command line alone.
-
-A first incarnation has no bits of a cluster ID there.
-"""
 _TICKS_PER_REPORT = 100
 _GRACE_TICKS = 10
 
@@ -85,6 +80,7 @@ class Startup(Part):
         self.backup: Backup | None = None
         self._recorded_mark = 0  # the `_backup_mark` on disk; 0 if there is none, or an earlier release wrote it
         self._to_restore: Backup | Callable[[], Backup] | None = None
+        self._cluster_version = 1
         self._nonce = 0
         self._restarted: dict[Address, int] = {}  # by member, the nonce of its last request while we had no state
         self._ticks = 0
@@ -105,6 +101,7 @@ class Startup(Part):
         command line says.
         """
         self._to_restore = start.backup
+        self._cluster_version = start.cluster_version
         if start.first is not None:
             self._set_first(start.first)
         self._knows_of_state = bool(self.group.life) and not self.bootstrapping
@@ -180,8 +177,8 @@ class Startup(Part):
         group = self.group
         incarnation = new_incarnation(number, group.life, self.port.random.getrandbits(RANDOM_BITS))
         if group.status is Status.BOOTSTRAPPING:
-            if self._is_unattended and self.backup is None:
-                incarnation |= _UNATTENDED
+            if self.backup is None:
+                incarnation = with_cluster_version(incarnation, self._cluster_version) | (UNATTENDED if self._is_unattended else 0)
             self._set_first(tuple(incarnation if member == group.index else 0 for member in range(group.n)))
             if self.port.durable:
                 self.port.persist(Bootstrap(self._backup_mark))
@@ -470,7 +467,7 @@ class Startup(Part):
         """
         return {
             "began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9,
-            "is_unattended": not self.group.epoch and all(first & _UNATTENDED for first in self.group.first),
+            "is_unattended": not self.group.epoch and all(first & UNATTENDED for first in self.group.first),
         }
 
     def snapshot(self) -> Any:
@@ -481,6 +478,7 @@ class Startup(Part):
             sorted(self.replies.items()),
             self.installing,
             self._backup_name,
+            self._cluster_version,
             self._nonce,
             sorted(self._restarted.items()),
             self._ticks >= _GRACE_TICKS,

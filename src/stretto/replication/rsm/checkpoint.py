@@ -18,9 +18,11 @@ from typing import Annotated
 
 import msgspec
 
+from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
 from stretto.core.membership import Membership
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
 from stretto.replication.messages import Configuration, StoredChunk
+from stretto.replication.rsm.config_entries import FENCE, encode_configuration
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo
 
 _GROUPS = 256
@@ -54,11 +56,28 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
     head: Head | None
     sessions: list[tuple[int, SessionRecord]]
     machine: bytes
+    fenced: tuple[Head, bytes] | None = None
+    """Only in an encoded first segment: its real `head` and `machine`; see `encode_segment`."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_segment = msgspec.msgpack.Decoder(Piece).decode
 _decode_cursor = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, le=_GROUPS)], bytes]).decode
+
+
+def encode_segment(segment: Piece) -> bytes:
+    """Encode a segment. At cluster version 1, these are the bytes of release 0.2, since replicas compare their checkpoints.
+
+    Later, 0.2 must not load the checkpoint, but its `backup make` must still decode it. So it sees
+    no header, and a state of the service version `FENCE`.
+    """
+    head = segment.head
+    if head is None:
+        return _encode((None, segment.sessions, segment.machine))
+    if head.configuration.cluster_version > 1:
+        return _encode(Piece(None, segment.sessions, _encode((FENCE, ())), (head, segment.machine)))
+    head = msgspec.structs.replace(head, configuration=msgspec.Raw(encode_configuration(head.configuration)))
+    return _encode((head, segment.sessions, segment.machine))
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -146,7 +165,7 @@ class Checkpoint:
             content, following = self._read_segment(cut.piece, key.room)
             if content is None:
                 return b"", place
-            segment = _encode(content)
+            segment = encode_segment(content)
         end = cut.offset + 2 * room
         if end < len(segment):
             self._last = (key, segment, following)
@@ -208,7 +227,11 @@ class Assembly:
         if following is not None and _decode_cut(following).offset:
             return None
         whole, self._begun = self._begun, bytearray()
-        return _decode_segment(whole)
+        segment = _decode_segment(whole)
+        if segment.fenced is None:
+            return segment
+        head, machine = segment.fenced
+        return Piece(head, segment.sessions, machine)
 
 
 class Arrival:
@@ -227,6 +250,8 @@ class Arrival:
         segment = self._assembly.add(data, following)
         if segment is None:
             return
+        if segment.head is not None and segment.head.configuration.cluster_version > CLUSTER_VERSION:
+            raise msgspec.DecodeError(unsupported(segment.head.configuration.cluster_version))
         self.head = segment.head or self.head
         self.sessions += segment.sessions
         if segment.machine:

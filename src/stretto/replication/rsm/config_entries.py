@@ -8,14 +8,32 @@ import msgspec
 
 from stretto.replication.messages import CONFIGURATION, Configuration, Request
 
+FENCE = (1 << 31) - 1
+"""A service version that no code has. Release 0.2 ignores unknown fields and malformed entries, but stops when it meets this version."""
+
 _decode = msgspec.msgpack.Decoder(Configuration).decode
+_decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def encode_configuration(configuration: Configuration) -> bytes:
+    """Encode the operation of a configuration entry.
+
+    At cluster version 1, these are the bytes of release 0.2. Later, `FENCE` stands in place of the
+    service's version, which moves to the end.
+    """
+    version, *fields = msgspec.structs.astuple(configuration)
+    return msgspec.msgpack.encode((version, *fields[:-1]) if configuration.cluster_version == 1 else (FENCE, *fields, version))
 
 
 def configuration_in(entry: Request) -> Configuration | None:
     """The configuration in a configuration entry; None if the entry is malformed."""
     try:
         (operation,) = entry.operations
-        return _decode(operation)
+        found = _decode(operation)
+        if found.cluster_version == 1:
+            return found
+        _, *fields, version = _decode_fields(operation)
+        return _decode(msgspec.msgpack.encode((version, *fields)))
     except (ValueError, msgspec.DecodeError):
         return None
 

@@ -154,7 +154,7 @@ class CommitBatch:
     - `events`: what committed entries have published, by position; after `installed`, if that is
       set.
     - `newer_version`: the version of a configuration that was not executed, since the machine's
-      code is too old; else 0.
+      code is too old; else 0. `newer_cluster_version`: likewise, if this release is too old.
     - `configured`: the results of the configurations that were executed. `skipped`: the requests
       that they have skipped.
     - `checkpoint`: whether a checkpoint that was taken here has been committed.
@@ -163,6 +163,7 @@ class CommitBatch:
     installed: int = 0
     events: list[tuple[int, MadeEvents]] = field(default_factory=list)
     newer_version: int = 0
+    newer_cluster_version: int = 0
     configured: list[bytes] = field(default_factory=list)
     skipped: list[tuple[int, int]] = field(default_factory=list)
     checkpoint: bool = False

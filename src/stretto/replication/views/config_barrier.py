@@ -14,11 +14,9 @@ from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.replication.messages import CONFIGURATION, Configuration, DoViewChange, Request, StartView
 from stretto.replication.part import Shared
-from stretto.replication.rsm.config_entries import configuration_in, is_sealed
+from stretto.replication.rsm.config_entries import configuration_in, encode_configuration, is_sealed
 from stretto.replication.rsm.log import chain
 from stretto.replication.views.merge import hash_after
-
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class ConfigBarrier:
@@ -98,7 +96,7 @@ class ConfigBarrier:
             incarnations = tuple(now.get(host_port, incarnation) for host_port, incarnation in known)
             membership = msgspec.structs.replace(membership, position=position, hash=chain(summary, entry), incarnations=incarnations)
             configuration = msgspec.structs.replace(configuration, membership=membership)
-        return msgspec.structs.replace(entry, operations=(_encode(configuration),))
+        return msgspec.structs.replace(entry, operations=(encode_configuration(configuration),))
 
     def remember(self, start_view: StartView) -> None:
         """Keep the log of a view that we enter, if it is to end the epoch. Others count on that, even if a later view drops it here."""

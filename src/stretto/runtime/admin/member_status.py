@@ -137,8 +137,14 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     fetched_bytes: _Count | None = None
     """How much of a checkpoint an observer has received; None unless it is fetching one."""
 
-    # Service upgrades
+    # Upgrades
 
+    cluster_version: int = 1
+    """The active cluster version."""
+    max_cluster_version: int = 1
+    """The newest cluster version that its release supports."""
+    is_new: bool = False
+    """Whether it has yet to commit the entry that sets a new cluster's version."""
     reported_version: int | None = field(name="version", default=None)
     """The active version of the service."""
     attempted_version: int = 0
@@ -264,6 +270,11 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     def is_normal(self) -> bool:
         """Whether a replica serves clients: it is neither starting nor recovering nor changing views."""
         return self.status == "normal"
+
+    @property
+    def is_being_created(self) -> bool:
+        """Whether its cluster has been bootstrapped, but has not reached its first cluster version or epoch."""
+        return self.is_new or self.is_recreating
 
     @property
     def is_observer(self) -> bool:

@@ -17,6 +17,7 @@
 - `old_copy`: a disk is exchanged for an older copy of it; `damaged_state`: a state changes without an operation. The replica must notice
   that and stop. Both count as lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
+- `cluster_upgrade`: the cluster begins at cluster version 1, and an operator raises that;
 - `low_memory`: a replica nears its memory limit, which raises the memory alarm for a while;
 - `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It is not injected in runs
   with `attacker`, `old_copy` or `damaged_state`;
@@ -39,7 +40,17 @@ from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine
 from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart, Terminate
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
-from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
+from stretto.lab.simulation.faults.machines import (
+    ClockDrift,
+    ClusterUpgrade,
+    DamagedState,
+    Member,
+    Pause,
+    RollOut,
+    Skip,
+    SlowNode,
+    WrongClock,
+)
 from stretto.lab.simulation.faults.memory import LowMemory
 from stretto.lab.simulation.faults.network import (
     Deaf,
@@ -66,6 +77,8 @@ APART_FROM_MEMBER = (ATTACKER, "old_copy", "damaged_state")
 NO_MULTICAST = "no_multicast"
 
 LOW_MEMORY = "low_memory"
+
+CLUSTER_UPGRADE = "cluster_upgrade"
 
 RESTORE = "restore"
 """A run with this fault has two clusters: the original and the restored one."""
@@ -109,6 +122,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "notice": (Notice,),
     RESTORE: (LateMessages,),
     LOW_MEMORY: (LowMemory,),
+    CLUSTER_UPGRADE: (ClusterUpgrade,),
 }
 """Every fault by its name."""
 

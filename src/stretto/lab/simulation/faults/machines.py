@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.state_machine import SKIPPED
 from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, MachineFault
 from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS
-from stretto.lab.simulation.lifecycle import in_service
+from stretto.lab.simulation.lifecycle import NORMAL, in_service, status_of
 from stretto.lab.simulation.world import Machine
 
 _ATTEMPTS = 20
@@ -167,6 +168,35 @@ class Member(Fault):
         """Ask the leader for the change, until it has happened, but not for ever."""
         assert self.targets.members is not None
         self.targets.members.change(self._wanted)
+
+
+class ClusterUpgrade(MachineFault):
+    """An operator asks the leader for the newest cluster version, repeatedly, until that is active."""
+
+    for_good = True
+
+    def begin(self) -> dict[str, Any] | None:
+        """Ask a replica that believes that it leads."""
+        leaders = [machine for machine in self.lifecycle.running() if _may_raise(machine)]
+        if not leaders:
+            return None
+        self.choose(leaders).submit(_raise_cluster_version, self.machine, CLUSTER_VERSION)
+        return {}
+
+    def end(self) -> None:
+        """Do nothing: the fault is a single event."""
+
+
+def _may_raise(machine: Machine) -> bool:
+    is_outdated = machine.node.metrics().get("cluster_version", CLUSTER_VERSION) < CLUSTER_VERSION
+    return bool(is_outdated and status_of(machine) == NORMAL and machine.node.group.is_leader)
+
+
+def _raise_cluster_version(machine: Machine, cluster_version: int) -> None:
+    if _may_raise(machine):
+        replica = machine.node
+        replica.versions.raise_cluster_version(cluster_version, range(replica.group.n))
+        replica.advance()
 
 
 class RollOut(MachineFault):

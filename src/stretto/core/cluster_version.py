@@ -1,0 +1,13 @@
+"""The cluster version: the revision of Stretto's own rules by which calls are executed.
+
+It is part of the replicated configuration, so a changed rule applies from one log position on at
+every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2.
+"""
+
+CLUSTER_VERSION = 2
+"""The newest cluster version that this release supports."""
+
+
+def unsupported(cluster_version: int) -> str:
+    """The reason why a process cannot use a state of this later cluster version."""
+    return f"cluster version {cluster_version} is active, and this release supports only up to {CLUSTER_VERSION}; upgrade Stretto here"
