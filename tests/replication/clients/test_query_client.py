@@ -55,6 +55,15 @@ class Reader:
             self.queries.timers["queries"]()
         return [message for replica, message in self.port.take_sent() if replica == 0 and isinstance(message, Query)]
 
+    def wait(self, duration_ns: int) -> list[Query]:
+        """Let time pass. Returns the probes that r0 gets."""
+        end_ns = self.port.now_ns + duration_ns
+        while self.port.timers.get("late queries", end_ns + 1) <= end_ns:
+            self.port.advance(self.port.timers.pop("late queries") - self.port.now_ns)
+            self.queries.timers["late queries"]()
+        self.port.advance(end_ns - self.port.now_ns)
+        return [message for replica, message in self.port.take_sent() if replica == 0 and isinstance(message, Query)]
+
     def answer(self, query: Query, *results: bytes) -> None:
         """Each replica gives one of these results."""
         for replica, result in enumerate(results):
@@ -118,15 +127,43 @@ def test_a_call_that_ends_soon_is_an_operation_at_once() -> None:
     assert len(reader.read(b"patient", timeout_ns=2 * reader.patience_ns)) == 1
 
 
-def test_each_query_that_is_not_answered_becomes_an_operation_in_time() -> None:
+@pytest.mark.parametrize(("timeout_ms", "waits_ms"), [(200, 100), (5_000, 1_000)])
+def test_each_query_that_is_not_answered_becomes_an_operation_in_time(timeout_ms, waits_ms):
     reader = Reader()
     for number in range(3):
-        assert reader.read(b"%d" % number)
+        assert reader.read(b"%d" % number, timeout_ns=timeout_ms * MS)
         reader.port.advance(MS)
-    while "late queries" in reader.port.timers:
-        reader.port.advance(reader.port.timers.pop("late queries") - reader.port.now_ns)
-        reader.queries.timers["late queries"]()
-    assert reader.placed == [(b"%d" % number, number * MS + reader.patience_ns) for number in range(3)]
+    reader.wait(timeout_ms * MS)
+    assert reader.placed == [(b"%d" % number, (number + waits_ms) * MS) for number in range(3)]
+
+
+def test_a_slow_query_is_executed_once():
+    reader = Reader()
+    (query,) = reader.read(b"slow")
+    for replicas in (1, 3):
+        probes = reader.wait(100 * MS)
+        assert {probe.operations for probe in probes} == {()}
+        for message in (query, *probes):
+            reader.answer(message, *[b"1"] * replicas)
+    assert (reader.results, reader.placed) == ([b"1"], [])
+
+
+def test_a_lost_query_becomes_an_operation_when_its_probe_is_answered():
+    reader = Reader()
+    reader.read(b"lost")
+    (probe,) = reader.wait(reader.patience_ns)
+    reader.answer(probe, b"")
+    assert reader.placed == [(b"lost", reader.patience_ns)]
+
+
+@pytest.mark.parametrize(("takes_ms", "waits_ms"), [(1, 20), (100, 300)])
+def test_the_wait_for_a_silent_replica_follows_from_the_time_of_the_others(takes_ms, waits_ms):
+    reader = Reader()
+    (query,) = reader.read(b"x")
+    reader.wait(takes_ms * MS)
+    reader.answer(query, b"1", b"1")
+    reader.wait(1_000 * MS)
+    assert reader.placed == [(b"x", waits_ms * MS)]
 
 
 @pytest.mark.parametrize(

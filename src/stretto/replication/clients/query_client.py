@@ -1,4 +1,9 @@
-"""The calls of a client that are answered without a log entry; see `stretto.replication.reads.queries`."""
+"""The calls of a client that are answered without a log entry; see `stretto.replication.reads.queries`.
+
+A query without replies may be slow or lost. Sending a slow one as an operation would execute it
+twice, so the client *probes* with an empty query of the same number. A replica replies to the probe
+first only if it never got the query.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +24,12 @@ _SHORTEST_BREAK_NS = 1_000_000
 _MAX_DOUBLINGS = 10
 """After a failure, all calls are operations for a millisecond; twice as long after each further one, up to a second."""
 
+MAX_WAIT_NS = 1_000_000_000
+"""The longest wait for a slow query. Replicas interrupt a query after this time."""
+
+_SLOWEST_REPLICA = 3
+"""How many times as long as the latest reply the missing ones may take. Replicas may share a core."""
+
 IN_A_ROW = 1_000
 """The number of queries after which one call is sent as an operation; otherwise a reading client's session would look unused."""
 
@@ -28,11 +39,23 @@ class SentQuery(msgspec.Struct, eq=False):
 
     query: Query
     calls: Sequence[Call]
+    sent_ns: int
     late_ns: int
+    """When to probe next, or to give up."""
     answers: dict[Address, QueryReply] = {}
     """Stored with `matched` cleared, since a superquorum need not agree on that flag."""
     matched: dict[Address, QueryReply] = {}
     """The replies that had the flag."""
+    replied_ns: int = 0
+    """When the latest reply came."""
+    is_probed: bool = False
+
+    def may_be_running(self, now_ns: int) -> bool:
+        """Whether to wait longer for the missing replies. Half of each call's timeout is left for an operation."""
+        waited_ns = now_ns - self.sent_ns
+        if self.answers and waited_ns >= _SLOWEST_REPLICA * (self.replied_ns - self.sent_ns):
+            return False
+        return waited_ns < MAX_WAIT_NS and all(waited_ns < call.deadline_ns - now_ns for call in self.calls)
 
 
 class QueryCalls:
@@ -61,7 +84,7 @@ class QueryCalls:
         limits = config.limits
         self.on_answered: OnAnswered | None = None
         self.life = self.completed = 0
-        self.timers = {"queries": self._send, "late queries": self._give_up_late}
+        self.timers = {"queries": self._send, "late queries": self._on_late}
         self._port = port
         self._fanout = fanout
         self._n = config.n
@@ -114,7 +137,8 @@ class QueryCalls:
             query = Query(self._number, tuple([call.operation for call in calls]), self.life)
             if not self._sent:
                 self._port.set_timer("late queries", self._query_timeout_ns)
-            self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._query_timeout_ns)
+            now_ns = self._port.now_ns
+            self._sent[query.number] = SentQuery(query, calls, now_ns, now_ns + self._query_timeout_ns)
             self._fanout.send(query)
 
     def _next(self) -> list[Call]:
@@ -134,7 +158,13 @@ class QueryCalls:
     def on_reply(self, source: Address, reply: QueryReply) -> bool:
         """Count a reply. False if it comes too late, or makes no sense."""
         sent = self._sent.get(reply.number)
-        if sent is None or source >= self._n or len(reply.results) != len(sent.calls):
+        if sent is None or source >= self._n:
+            return False
+        if sent.is_probed and not reply.results:
+            if source not in sent.answers:
+                self._fail([sent])
+            return True
+        if len(reply.results) != len(sent.calls):
             return False
         if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a cluster tag
             return False
@@ -149,6 +179,8 @@ class QueryCalls:
             self._finish(sent, reply)
         elif votes < len(replies) and (len(matched) >= majority or not self._can_complete(replies)):
             self._fail([sent])  # matched logs differ on the slow path, where the other replicas may be far away or down
+        else:
+            sent.replied_ns = self._port.now_ns
         return True
 
     def _can_complete(self, replies: dict[Address, QueryReply]) -> bool:
@@ -187,9 +219,13 @@ class QueryCalls:
         waiting, self._waiting = self._waiting, []
         self._place(waiting)
 
-    def _give_up_late(self) -> None:
-        """Give up the queries that no quorum has replied in time."""
+    def _on_late(self) -> None:
+        """Probe the late queries that may still be running, and give up the others."""
         now_ns = self._port.now_ns
+        for sent in self._sent.values():
+            if now_ns >= sent.late_ns and sent.may_be_running(now_ns):
+                sent.late_ns, sent.is_probed = now_ns + self._query_timeout_ns, True
+                self._fanout.send(Query(sent.query.number, (), self.life), is_retransmission=True)
         if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
             self._fanout.check_multicast()
             self._fail(late)
@@ -205,7 +241,14 @@ class QueryCalls:
         """The fields as canonical plain data."""
         now_ns = self._port.now_ns
         sent = [
-            [sent.query, now_ns >= sent.late_ns, sorted(sent.answers.items()), sorted(sent.matched.items())]
+            [
+                sent.query,
+                now_ns >= sent.late_ns,
+                sent.may_be_running(now_ns),
+                sent.is_probed,
+                sorted(sent.answers.items()),
+                sorted(sent.matched.items()),
+            ]
             for _, sent in sorted(self._sent.items())
         ]
         counts = self._since_operation, self.life
