@@ -281,7 +281,7 @@ def test_a_call_leaves_in_an_idle_session_though_another_is_being_opened(reads: 
     assert [(message.session, message.operations) for message in cast(list[Request], sent)] == [(request.session, (b"y",))]
 
 
-@pytest.mark.parametrize(("order", "leader_only", "kind"), [(0, False, Query), (7, False, Request), (0, True, Request)])
+@pytest.mark.parametrize(("order", "leader_only", "kind"), [(0, False, Query), (7, False, Request), (0, True, Query)])
 def test_which_reads_need_a_log_entry(order: int, leader_only: bool, kind: type[Message]) -> None:
     """One in order has to see what those before it have done. While clients send to the leader alone, followers lag: no query completes."""
     caller = with_session("adaptive")
