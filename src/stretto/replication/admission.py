@@ -55,6 +55,8 @@ class Admission(Part):
         """Whether pending requests wait for a slice. If so, the timer is set."""
         self.executed_ns = 0
         """The time that operations have taken in this slice. `_normal_case.c` adds to it too."""
+        self.query_ns = 0
+        """The part of `executed_ns` that queries have taken."""
         self._has_timer = False
         self._slice_ends: deque[int] = deque(maxlen=MAX_SLICES_AHEAD)  # the log's last position after each recent slice of the backlog
         self._delay = QueueDelay(self.port)
@@ -89,6 +91,14 @@ class Admission(Part):
         if not self._has_timer and 4 * self.executed_ns > self._slice_ns:
             self._set_timer(NEXT_ITERATION_NS)
 
+    def charge_query(self, duration_ns: int) -> None:
+        """Like `charge`, for work that no replica will have to replay."""
+        self.query_ns += duration_ns
+        self.charge(duration_ns)
+
+    def _reset_slice(self) -> None:
+        self.executed_ns, self.query_ns, self._has_timer = 0, 0, False
+
     def _set_timer(self, delay_ns: int) -> None:
         self._has_timer = True
         self.port.set_timer("slice", delay_ns)
@@ -110,7 +120,7 @@ class Admission(Part):
 
     def on_timer(self) -> None:
         """Begin the next slice, and spend it on the backlog unless commits lag."""
-        self.executed_ns, self._has_timer = 0, False
+        self._reset_slice()
         if not self.has_backlog:
             return
         if not self.pending or not self.group.accepting:  # the end of a repair accepts the pending requests
@@ -148,7 +158,7 @@ class Admission(Part):
     def leave_view(self) -> None:
         """See `Part`. The requests stay pending, and the next view accepts them."""
         self._end_backlog()
-        self.executed_ns, self._has_timer = 0, False
+        self._reset_slice()
         self.port.cancel_timer("slice")
 
     # Introspection
@@ -158,7 +168,7 @@ class Admission(Part):
         return {"queued_requests": len(self.pending) if self.has_backlog else 0, "queue_delay_ns": self._delay.recent_ns()}
 
     def snapshot(self) -> Any:
-        return [self.has_backlog, self.executed_ns, self._has_timer, list(self._slice_ends)]
+        return [self.has_backlog, self.executed_ns, self.query_ns, self._has_timer, list(self._slice_ends)]
 
     def check_invariants(self) -> None:
         assert self._has_timer or not (self.has_backlog or self.is_slice_over()), "no timer will reopen admission"
