@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from stretto import catalog
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import ServiceLoader
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
 
 
-def connect(config: Target | None = None, *, request_timeout_ms: float | None = None) -> Cluster:
+def connect(config: Target | None = None, *, request_timeout_ms: float | None = None, keys: str | Path | None = None) -> Cluster:
     """Open a cluster for synchronous code: `with stretto.connect("cluster.toml") as cluster: ...`.
 
     `config`: a URL such as `stretto://a:7000,b:7000/orders`, a configuration, or its file; by default, the URL or path in
@@ -37,8 +39,9 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     Nothing is sent before the first call, so this succeeds even if the replicas are down. Raises ConfigurationError if the URL,
     the configuration or the key file is wrong, or this machine has no route to the replicas.
 
-    With a URL, `STRETTO_KEYS` names the key file. The first call fetches the configuration, and raises ConfigurationError if a seed
-    belongs to another cluster.
+    `keys`: the client's key file, in place of that in `STRETTO_KEYS` or in the configuration.
+
+    With a URL, the first call fetches the configuration, and raises ConfigurationError if a seed belongs to another cluster.
 
     A URL such as `https://USER:PASSWORD@HOST:PORT`, or `http://`, names a `stretto gateway`. That needs only one TCP port, and works under
     gevent and off Linux.
@@ -50,16 +53,16 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
-    if (gateway := _gateway(config, request_timeout_ms)) is not None:
+    if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         return Cluster.over(gateway)
     if isinstance(config, str) and is_url(config):
         from stretto.client.seeded import SeededConnection
 
-        return Cluster.over(SeededConnection(_url_options(config, request_timeout_ms)))
-    return Cluster(*_native_arguments(config), request_timeout_ms)
+        return Cluster.over(SeededConnection(_url_options(config, request_timeout_ms, keys)))
+    return Cluster(*_native_arguments(config, keys), request_timeout_ms)
 
 
-def connect_async(config: Target | None = None, *, request_timeout_ms: float | None = None) -> AsyncCluster:
+def connect_async(config: Target | None = None, *, request_timeout_ms: float | None = None, keys: str | Path | None = None) -> AsyncCluster:
     """Open a cluster for asyncio: `async with stretto.connect_async("cluster.toml") as cluster: ...`.
 
     Parameters and errors are those of `connect`. Host names in a file are resolved at once, which may block; a URL never blocks.
@@ -70,15 +73,15 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
-    if (gateway := _gateway(config, request_timeout_ms)) is not None:
+    if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         from stretto.client.http.asynchronous import AsyncHttpConnection
 
         return AsyncCluster.over(partial(AsyncHttpConnection, gateway))
     if isinstance(config, str) and is_url(config):
         from stretto.client.async_seeded import AsyncSeededConnection
 
-        return AsyncCluster.over(partial(AsyncSeededConnection, _url_options(config, request_timeout_ms)))
-    return AsyncCluster(*_native_arguments(config), request_timeout_ms)
+        return AsyncCluster.over(partial(AsyncSeededConnection, _url_options(config, request_timeout_ms, keys)))
+    return AsyncCluster(*_native_arguments(config, keys), request_timeout_ms)
 
 
 def _from_environment() -> str:
@@ -87,20 +90,22 @@ def _from_environment() -> str:
     return target
 
 
-def _gateway(target: Target, request_timeout_ms: float | None) -> HttpConnection | None:
+def _gateway(target: Target, request_timeout_ms: float | None, keys: str | Path | None) -> HttpConnection | None:
     """A connection to the gateway that `target` names; None if it is not an HTTP URL."""
     if not (isinstance(target, str) and is_gateway_url(target)):
         return None
+    if keys:
+        raise ConfigurationError("an HTTP gateway takes no key file; leave out keys=, and put its user and password in the URL")
     from stretto.client.http.blocking import HttpConnection
     from stretto.client.http.endpoint import Endpoint
 
     return HttpConnection(Endpoint(target.strip()), request_timeout_ms)
 
 
-def _url_options(url: str, request_timeout_ms: float | None) -> UrlOptions:
+def _url_options(url: str, request_timeout_ms: float | None, keys: str | Path | None) -> UrlOptions:
     from stretto.client.seed_thread import UrlOptions
 
-    return UrlOptions(parse_url(url), catalog.protocol_for, request_timeout_ms)
+    return UrlOptions(parse_url(url), catalog.protocol_for, request_timeout_ms, keys)
 
 
 def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float | None) -> EmbeddedCluster:
@@ -109,8 +114,12 @@ def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float
     return target if isinstance(target, EmbeddedCluster) else EmbeddedCluster(target)
 
 
-def _native_arguments(config: ClusterConfig | str | Path) -> tuple[ProtocolDefinition, ClusterConfig, ServiceLoader]:
+def _native_arguments(
+    config: ClusterConfig | str | Path, keys: str | Path | None
+) -> tuple[ProtocolDefinition, ClusterConfig, ServiceLoader]:
     checked = config.validate() if isinstance(config, ClusterConfig) else load_config(config)
+    if keys:
+        checked = replace(checked, keys=os.path.abspath(keys))
     return catalog.protocol_for(checked), checked, partial(_configured_class, checked.service)
 
 

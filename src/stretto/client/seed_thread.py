@@ -30,16 +30,20 @@ _DEFAULT_TIMEOUT_NS = round(DEFAULT_TIMEOUT_S * 1e9)
 
 
 class UrlOptions:
-    """The options of a connection by URL. Raises ConfigurationError if the timeout or the key file in `STRETTO_KEYS` is unusable."""
+    """The options of a connection by URL. Raises ConfigurationError if the timeout or the key file is unusable."""
 
     def __init__(
-        self, url: ClusterUrl, protocol_for: Callable[[ClusterConfig], ProtocolDefinition], request_timeout_ms: float | None
+        self,
+        url: ClusterUrl,
+        protocol_for: Callable[[ClusterConfig], ProtocolDefinition],
+        request_timeout_ms: float | None,
+        keys: str | Path | None = None,
     ) -> None:
         self.url = url
         self.protocol_for = protocol_for
         self.request_timeout_ms = request_timeout_ms
         self._timeout_ns = None if request_timeout_ms is None else timeout_in_ns(request_timeout_ms)
-        self.key_file = default_key_file()
+        self.key_file = str(Path(keys).absolute()) if keys else default_key_file()
         if self.key_file:
             read_keys(Path(self.key_file))
 
