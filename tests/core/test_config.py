@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pickle
+import tomllib
+from copy import deepcopy
 from pathlib import Path
 from textwrap import dedent
 
@@ -247,3 +250,12 @@ def test_data_digest_covers_only_settings_that_affect_stored_data() -> None:
     assert changed == dict.fromkeys(same, config.data_digest())
     digests = {msgspec.structs.replace(config, **{name: value}).data_digest() for name, value in others.items()}
     assert len(digests | {config.data_digest()}) == len(others) + 1
+
+
+@pytest.mark.parametrize(("given", "in_memory", "on_disk"), [(None, 32, 2), (2, 2, 2), (32, 32, 32)])
+def test_pipeline_reads_as_an_integer_and_follows_the_durability_unless_it_is_set(given, in_memory, on_disk):
+    original = ClusterConfig((Member("127.0.0.1", 7_000),), limits=Limits(pipeline=given).each_call_alone()).validate()
+    encoded = [parse(tomllib.loads(original.to_toml())), parse(msgspec.to_builtins(original)), pickle.loads(pickle.dumps(original))]
+    for each in (original, deepcopy(original), *encoded):
+        assert each.limits.pipeline == each.pipeline_depth == in_memory
+        assert msgspec.structs.replace(each, durability="disk").pipeline_depth == on_disk

@@ -30,6 +30,7 @@ import re
 import tomllib
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
 
@@ -172,6 +173,8 @@ def timeout_in_ns(milliseconds: float) -> int:
     return round(milliseconds * 1_000_000)
 
 
+_DEFAULT_PIPELINE = {"memory": 32, "disk": 2}
+
 _EACH_CALL = 1 << 20
 """The number of sessions for a client whose calls never wait for one."""
 
@@ -191,7 +194,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `sync_operations`: after this number of requests the leader synchronises, even if the interval has not passed.
     - `batch_size`: the largest number of requests in one Prepare of `multipaxos-batched` or `adaptive`.
     - `pipeline`: the largest number of rounds of Prepares in flight. A round takes all waiting requests. If it is not set, it is 32 in
-      memory and 2 on disk, where each round costs the followers a sync.
+      memory and 2 on disk, where each round costs the followers a sync. The attribute then reads 32; `ClusterConfig.pipeline_depth`
+      is the value in effect.
     - `max_transfer_bytes`: the largest chunk of log in one message of a state transfer.
     - `max_stream_bytes`: the largest message that a stream may carry.
     """
@@ -213,6 +217,16 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def each_call_alone(self) -> Limits:
         """Return these limits changed so that each call gets a request of its own, as if each caller were a separate machine."""
         return msgspec.structs.replace(self, client_sessions=_EACH_CALL, operations_per_request=1)
+
+
+def _pipeline_or(default: int, limits: Limits) -> int:
+    depth: int | None = msgspec.structs.asdict(limits)["pipeline"]
+    return default if depth is None else depth
+
+
+# Programs compute with this attribute, so it reads as an integer. The field itself stays None until it is set, in copies and encodings
+# too: the default depends on the durability, which `Limits` does not know. `msgspec.structs.asdict` shows the field.
+Limits.pipeline = property(partial(_pipeline_or, _DEFAULT_PIPELINE["memory"]))  # type: ignore[assignment, misc]
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -258,7 +272,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def pipeline_depth(self) -> int:
         """`limits.pipeline`, or its default for this durability."""
-        return self.limits.pipeline or (2 if self.durability == "disk" else 32)
+        return _pipeline_or(_DEFAULT_PIPELINE[self.durability], self.limits)
 
     @property
     def places(self) -> tuple[HostPort, ...]:
@@ -365,8 +379,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if not SHORTEST_MS <= value < LONGEST_MS:
                 reason = f"{value} is not a time in milliseconds ({SHORTEST_MS} or more, less than a day)"
                 raise ConfigurationError(reason, key=f"timeouts.{name}")
-        for name in self.limits.__struct_fields__:
-            value = getattr(self.limits, name)
+        for name, value in msgspec.structs.asdict(self.limits).items():
             if value is None:
                 continue
             if value < 1:
@@ -400,8 +413,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             ("limits", self.limits, Limits()),
         ]
         for name, table, default in tables:
-            fields = () if table is None else table.__struct_fields__
-            changed = [key for key in fields if getattr(table, key) != getattr(default, key, None)]
+            values, defaults = ({} if each is None else msgspec.structs.asdict(each) for each in (table, default))
+            changed = [key for key, value in values.items() if value != defaults.get(key)]
             if changed:
                 lines += ["", f"[{name}]", *(f"{key} = {_toml(getattr(table, key))}" for key in changed)]
         return "\n".join(lines) + "\n"

@@ -120,9 +120,9 @@ def _usual(name: str, spec: SimulationSpec) -> Iterator[dict[str, Any]]:
     if table == usual:
         return
     yield {name: usual}
-    for figure in table.__struct_fields__:
-        if getattr(table, figure) != getattr(usual, figure):
-            yield {name: msgspec.structs.replace(table, **{figure: getattr(usual, figure)})}
+    for figure, default in msgspec.structs.asdict(usual).items():
+        if (simpler := msgspec.structs.replace(table, **{figure: default})) != table:
+            yield {name: simpler}
 
 
 _MIN_FAULT_NS = 1_000_000

@@ -230,4 +230,4 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def _flat(prefix: str, table: Any) -> list[tuple[str, Any]]:
     if not isinstance(table, msgspec.Struct):
         return [(prefix, table)]
-    return [pair for name in table.__struct_fields__ for pair in _flat(f"{prefix}.{name}", getattr(table, name))]
+    return [pair for name, value in msgspec.structs.asdict(table).items() for pair in _flat(f"{prefix}.{name}", value)]
