@@ -143,7 +143,9 @@ def _require_cluster_id(config: ClusterConfig, source: int, cluster_id: bytes) -
 
 def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
     """Return a lazy `backup_for`: it reads the file at its first call, and again only if the file has changed."""
-    checked = lru_cache(1)(lambda version: backup_for(config, file))
+    from stretto.runtime.server.lifecycle import logger
+
+    checked = lru_cache(1)(lambda version: backup_for(config, file, logger.warning))
 
     def read() -> Backup:
         try:
@@ -155,8 +157,11 @@ def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
     return read
 
 
-def backup_for(config: ClusterConfig, file: Path) -> Backup:
-    """Read a backup, and check that this configuration can restore it. Raises ConfigurationError."""
+def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = lambda text: None) -> Backup:
+    """Read a backup, and check that this configuration can restore it. Raises ConfigurationError.
+
+    If the restore executes calls, `warn` gets a warning, and so does the operator in the backup's description.
+    """
     from functools import reduce
     from hashlib import blake2b
     from operator import or_
@@ -179,7 +184,30 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
         description += (
             f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
         )
+    if calls := _count_calls(read_records(file, types)):
+        warning = (
+            f"the restore executes {calls:,} logged call{'' if calls == 1 else 's'} again, with effects that may differ if another"
+            " release made the backup; see 'Calls that replay differently' in docs/upgrading.md"
+        )
+        warn(warning)
+        description += f"; warning: {warning}"
     return Backup(name, bytes.fromhex(header.life), read_records(file, types, header), description)
+
+
+def _count_calls(records: Iterable[Message]) -> int:
+    """The number of calls in the log that follows the last checkpoint."""
+    from stretto.replication.messages import CONFIGURATION, Request, StoredChunk
+    from stretto.replication.records import RolledBack
+
+    start, calls_by_entry = 0, list[int]()
+    for record in records:
+        if isinstance(record, Request):
+            calls_by_entry.append(0 if record.session == CONFIGURATION else len(record.operations))
+        elif isinstance(record, RolledBack):
+            del calls_by_entry[record.position - start :]
+        elif isinstance(record, StoredChunk) and record.following is None:
+            start, calls_by_entry = record.position, []
+    return sum(calls_by_entry)
 
 
 def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:
