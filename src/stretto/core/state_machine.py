@@ -280,6 +280,14 @@ def set_cluster_version(machine: StateMachine, cluster_version: int) -> None:
 
 
 @runtime_checkable
+class LegacyMachine(StateMachine, Protocol):
+    """A state machine whose outcomes changed in release 0.2, before there was a cluster version."""
+
+    def with_legacy_rules(self) -> StateMachine:
+        """A new machine, in the initial state, that executes calls as the releases before 0.2 did."""
+
+
+@runtime_checkable
 class QueryableMachine(StateMachine, Protocol):
     """A state machine that can answer operations without a log entry, if they only read."""
 
@@ -370,6 +378,7 @@ _OPTIONAL = (
     "raise_shortages",
     "set_memory_alarm",
     "set_cluster_version",
+    "with_legacy_rules",
 )
 """The attributes that the protocols above add to StateMachine, except `version`, which changes."""
 

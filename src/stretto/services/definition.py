@@ -85,6 +85,7 @@ class ServiceContext:
         "cluster_version",
         "containers",
         "copies",
+        "encode_event",
         "entropy",
         "events",
         "is_initialized",
@@ -106,6 +107,7 @@ class ServiceContext:
         self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
+        self.encode_event: Callable[[Any], bytes] = encode_event
         self.random: Random | None = None
         self.cluster_version = 1  # the machine sets it after the service's `__init__`, whose effects must not depend on it
         self.memory_alarm = False
@@ -247,7 +249,7 @@ class Service:
             raise RuntimeError("publish belongs to a running operation, and none is running")
         if not isinstance(topic, str):
             raise TypeError(f"a topic is a str, not {topic!r}")
-        encoded = encode_event(value)
+        encoded = context.encode_event(value)
         name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
         size = len(name) + len(encoded)
         if size > MAX_EVENT_BYTES:

@@ -134,6 +134,13 @@ class ServiceMachine:
             instance.context.cluster_version = cluster_version
         self._show(self.version)
 
+    def with_legacy_rules(self) -> ServiceMachine:
+        """See LegacyMachine. An event had to be plain data: publishing a path or a pydantic model made the call fail."""
+        machine = ServiceMachine(type(self._instances[-1].service))
+        for instance in machine._instances:
+            instance.context.encode_event = encode
+        return machine
+
     def _unknown(self, tag: str) -> bytes:
         """The result of a call of something that the active version does not have. It must not depend on what this code knows."""
         since = since_of(tag)
