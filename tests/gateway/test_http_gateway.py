@@ -45,6 +45,13 @@ def read_event(response):
             return {name: value for name, _, value in lines}
 
 
+def read_position(response):
+    """The id of the heartbeat that comes next."""
+    comment, field, end = (response.readline().decode() for _ in range(3))
+    assert (comment, field[:4], end) == (":\n", "id: ", "\n")
+    return field[4:-1]
+
+
 def test_call_takes_and_returns_json(gateway):
     item = {"name": "tea", "picture": "AP8="}
     assert gateway.call("order", {"item": item}) == (200, {"result": item})
@@ -72,6 +79,7 @@ def test_brackets_in_strings_are_not_nesting(gateway):
         ("echo", {"value": json.loads("[" * 64 + "]" * 64)}, 400, None),
         ("echo", {"value": "x" * 70_000}, 413, None),
         ("echo", [b" " * 100_000] * 6, 413, None),
+        ("order", {"item": [0] * 70_000}, 413, None),
         ("missing", {}, 404, None),
     ],
 )
@@ -140,6 +148,51 @@ def test_events_stream_and_resume(gateway):
         assert read_event(response) == second
     assert gateway.status("/events?after=0-0-") == gateway.status("/events?after=x") == 400
     assert gateway.status("/events?after=1-0-" + "ab" * 16) == 410
+
+
+def test_reader_resumes_from_a_heartbeat_without_a_gap_or_repetition(gateway):
+    with gateway.open("GET", "/events?topic=rare") as response:
+        last_id = read_position(response)
+    gateway.call("announce", {"topic": "rare", "first": 0, "count": 2})
+    for expected in range(3):
+        with gateway.open("GET", "/events?topic=rare", headers={"Last-Event-ID": last_id}) as response:
+            last_id = read_position(response)
+        gateway.call("announce", {"topic": "rare", "first": expected + 2, "count": 1})
+        with gateway.open("GET", "/events?topic=rare", headers={"Last-Event-ID": last_id}) as response:
+            event = read_event(response)
+        assert json.loads(event["data"])["value"] == expected
+        last_id = event["id"]
+
+
+@pytest.mark.thorough
+def test_reader_of_a_quiet_topic_resumes_after_others_filled_the_history(gateway):
+    with gateway.open("GET", "/events?topic=quiet") as response:
+        first_id = read_position(response)
+        for _ in range(300):
+            assert gateway.call("announce", {"topic": "x" * 60_000, "first": 0, "count": 1})[0] == 200
+        assert gateway.status(f"/events?topic=quiet&after={first_id}") == 410
+        wait_for(lambda: gateway.status(f"/events?topic=quiet&after={read_position(response)}") == 200, "the position has moved on")
+
+
+@pytest.mark.thorough
+def test_waiter_that_never_reacts_loses_its_turn(gateway):
+    request = msgspec.msgpack.encode(wire.Wait("topic", "queue", 0))
+    with gateway.open("POST", wire.Wait.path, request, {"Content-Type": wire.CONTENT_TYPE}) as response:
+        assert wire.pop_frames(bytearray(response.read()))[-1].type == "EventsMissed"
+
+
+def test_long_pipeline_keeps_its_order(gateway):
+    with stretto.connect(gateway.url, request_timeout_ms=60_000) as cluster:
+        pipeline = cluster.pipeline()
+        for _ in range(5_000):
+            pipeline.call(Counters.add_to_counter, "long pipeline")
+        assert pipeline.run() == list(range(1, 5_001))
+
+
+def test_pipeline_of_too_many_calls_is_refused_before_they_are_decoded(gateway):
+    request = msgspec.msgpack.encode(wire.Execute([None] * 100_001, 1, False, 0))
+    with gateway.open("POST", wire.Execute.path, request, {"Content-Type": wire.CONTENT_TYPE}) as response:
+        assert response.status == 413
 
 
 def test_openapi_follows_the_annotations(gateway):

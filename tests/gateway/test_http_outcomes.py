@@ -136,7 +136,7 @@ def test_restart_finishes_calls_and_ends_streams(config, processes, tmp_path):
             os.kill(replica.pid, signal.SIGSTOP)
             try:
                 outstanding.request("POST", "/call/add_to_counter", '{"name": "a"}', {"Content-Type": "application/json"})
-                assert gateway.status("/readyz") == 503
+                assert gateway.status("/livez") == 200  # so the earlier connection was accepted
                 gateway.process.terminate()
                 with pytest.raises(stretto.ClusterUnavailable, match="stopping"):
                     events.wait(60)
@@ -160,8 +160,10 @@ def test_stopping_gateway_serves_requests_that_are_on_their_way(config, processe
         with gateway.open("GET", "/events") as events:
             gateway.process.terminate()
             assert b"stopping" in events.read()
-        subscriber.request("GET", "/events")
-        assert b"stopping" in subscriber.getresponse().read()
+        subscriber.request("GET", "/events", headers={"Accept": "text/event-stream", "Last-Event-ID": "7-0-"})
+        response = subscriber.getresponse()
+        assert response.status == 200  # else an EventSource would not try again
+        assert response.read().startswith(b":\nid: 7-0-\n\nevent: error")
         idle.request("POST", "/call/add_to_counter", body, headers)
         response = idle.getresponse()
         assert (json.load(response), response.getheader("Connection")) == ({"result": 1}, "close")

@@ -159,6 +159,14 @@ class EventFeed:
         client.retain(self)
         client.streams.add(self._cursor)
 
+    @property
+    def position(self) -> Event | None:
+        """An `after` that resumes behind all delivered events, and behind other topics' too. None unless the feed is running."""
+        after = self._client.streams.position_of(self._cursor)
+        if after is None or not self._has_begun or self._has_ended:
+            return None
+        return self._seen if self._seen is not None and after < self._seen.position else Event("", None, after + 1, -1, self._cursor.life)
+
     def _on_begun(self) -> None:
         if not self._has_begun:
             self._has_begun = True

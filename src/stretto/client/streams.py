@@ -98,6 +98,11 @@ class Streams:
             stream.cursors.remove(cursor)
             stream.subscriber.topics = _topics_of(stream.cursors)
 
+    def position_of(self, cursor: Cursor) -> int | None:
+        """The log position up to which a cursor has had all its events; None until a replica has said where it starts."""
+        stream = self._stream_of.get(cursor)
+        return cursor.after if stream is None or stream.subscriber.after is None else max(cursor.after or 0, stream.subscriber.after)
+
     def _open(self, cursors: list[Cursor], after: int | None, source: Address | None) -> None:
         stream_id = self._free_ids.pop() if self._free_ids else len(self._streams)
         subscriber = Subscriber(

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from functools import partial
-from time import monotonic_ns
+from math import inf
+from time import monotonic, monotonic_ns
 
 from stretto.client.async_native import AsyncNativeConnection
 from stretto.client.calls import other_cluster
-from stretto.core.errors import ClusterReset, OutcomeUnknown, StrettoError
+from stretto.core.errors import ClusterReset, OutcomeUnknown
+from stretto.core.node import Done
 from stretto.runtime.host.client_host import ClientState
 
 
@@ -18,28 +18,34 @@ class Backend(AsyncNativeConnection):
 
     def __init__(self, state: ClientState) -> None:
         self.failed = asyncio.Event()
+        self.progress_s = -inf
+        """When the cluster was last seen to complete a call, by the monotonic clock."""
         super().__init__(state)
 
     def _on_bug(self, error: BaseException) -> None:
         super()._on_bug(error)
         self.failed.set()
 
-    async def execute_all(self, operations: Sequence[bytes], timeout_ns: int, reads: bool, life: int) -> list[bytes | StrettoError]:
-        """Replicate operations in order, if the cluster has this `life`; 0 allows any."""
-        try:
-            if not life or life != self.life:
-                timeout_ns = await self._refresh_life(timeout_ns)
-            if life not in (0, self.life):
-                raise other_cluster()
-            if len(operations) == 1:
-                return [await self.execute(operations[0], timeout_ns, reads)]
-            self._check_open()
-        except StrettoError as error:
-            return [error] * len(operations)
-        futures: list[asyncio.Future[bytes | StrettoError]] = [self._loop.create_future() for _ in operations]
-        for operation, future in zip(operations, futures, strict=True):
-            self._client.call(operation, partial(_resolve, future), timeout_ns, id(futures))
-        return await asyncio.gather(*futures)
+    def note_progress(self) -> None:
+        self.progress_s = monotonic()
+
+    async def execute(self, operation: bytes, timeout_ns: int | None, reads: bool) -> bytes:
+        result = await super().execute(operation, timeout_ns, reads)
+        self.note_progress()
+        return result
+
+    def submit(self, operation: bytes, done: Done, timeout_ns: int, order: int) -> None:
+        """Replicate an operation after the others of its `order`."""
+        self._client.call(operation, done, timeout_ns, order)
+
+    async def check_life(self, life: int, timeout_ns: int) -> int:
+        """Raise StrettoError unless calls can go to the cluster with this `life`; 0 allows any. Returns the remaining time."""
+        if not life or life != self.life:
+            timeout_ns = await self._refresh_life(timeout_ns)
+        if life not in (0, self.life):
+            raise other_cluster()
+        self._check_open()
+        return timeout_ns
 
     async def _refresh_life(self, timeout_ns: int) -> int:
         """Learn the cluster's life by an empty operation, as this gateway may be the one that is behind. Returns the remaining time."""
@@ -53,8 +59,3 @@ class Backend(AsyncNativeConnection):
             reason = str(error).partition("the operation")[0].rstrip(";:, ")  # the rest is about the empty operation
             raise type(error)(f"{reason}; the operation was not sent", may_have_happened=False) from None
         return max(deadline_ns - monotonic_ns(), 1)
-
-
-def _resolve(future: asyncio.Future[bytes | StrettoError], outcome: bytes | StrettoError) -> None:
-    if not future.cancelled():
-        future.set_result(outcome)

@@ -29,6 +29,8 @@ _JSON_EXPANSION = 8
 """How many times larger than `max_request_bytes` a body may be: JSON has escapes, base64 and names."""
 
 _EVENT_ID = re.compile(r"([0-9]{1,19})-([0-9]{1,9})-((?:[0-9a-f]{2}){0,16})")
+_END_OF_ENTRY = 999_999_999
+"""In an id, the number that is behind all events of its log entry. In an `Event`, that is the number -1 of the next entry."""
 
 
 class JsonApi:
@@ -64,8 +66,11 @@ class JsonApi:
     async def events(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
         _check_parameters(request, "topic", "after")
         last_id = request.headers.get("Last-Event-ID") or request.query.get("after")
-        subscription = self._streams.subscribe(request.query.getall("topic", []), _event_with_id(last_id) if last_id else None)
-        return await self._streams.serve(request, subscription, Format(EVENT_STREAM, _encode_event))
+        after = _event_with_id(last_id) if last_id else None
+        subscription = self._streams.subscribe(request.query.getall("topic", []), after)
+        is_event_source = "Last-Event-ID" in request.headers and EVENT_STREAM in request.headers.get("Accept", "")
+        format = Format(EVENT_STREAM, _encode_event, _encode_heartbeat)
+        return await self._streams.serve(request, subscription, format, after if is_event_source else None)
 
     async def openapi(self, request: web.BaseRequest, user: User) -> web.Response:
         return json_response(msgspec.json.encode(self._describe()))
@@ -89,15 +94,24 @@ def _timeout_ns(request: web.BaseRequest) -> int:
 def _event_with_id(text: str) -> Event:
     if (match := _EVENT_ID.fullmatch(text)) is None:
         raise InvalidRequest(f"after: {text!r} is not the id of an event", argument="after")
-    return Event("", None, int(match[1]), int(match[2]), bytes.fromhex(match[3]))
+    position, number, cluster_id = int(match[1]), int(match[2]), bytes.fromhex(match[3])
+    return Event("", None, position + 1, -1, cluster_id) if number == _END_OF_ENTRY else Event("", None, position, number, cluster_id)
 
 
-def _encode_event(event: Event | Failure | None) -> bytes:
-    if event is None:
-        return b":\n\n"
+def _id_of(event: Event) -> str:
+    position, number = (event.position - 1, _END_OF_ENTRY) if event.number < 0 else (event.position, event.number)
+    return f"{position}-{number}-{event.life.hex()}"
+
+
+def _encode_heartbeat(position: Event | None) -> bytes:
+    """An id without data moves a reader's position, and is no event."""
+    return b":\n\n" if position is None else f":\nid: {_id_of(position)}\n\n".encode()
+
+
+def _encode_event(event: Event | Failure) -> bytes:
     if isinstance(event, Failure):
         return b"event: error\ndata: %b\n\n" % msgspec.json.encode(ErrorBody(event))
-    event_id = f"{event.position}-{event.number}-{event.life.hex()}"
+    event_id = _id_of(event)
     try:
         return f"id: {event_id}\ndata: {to_json({'topic': event.topic, 'value': event.value})}\n\n".encode()
     except (TypeError, ValueError, RecursionError) as error:

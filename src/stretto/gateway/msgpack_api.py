@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from time import monotonic_ns
 from typing import TypeVar
@@ -11,11 +12,13 @@ from aiohttp import web
 
 from stretto.client.http import wire
 from stretto.client.subscription import Interest
-from stretto.core.errors import RequestTooLarge
+from stretto.core.config import Limits
+from stretto.core.errors import RequestTooLarge, StrettoError
 from stretto.core.state_machine import name_in
 from stretto.gateway.access import check_may_write
 from stretto.gateway.backend import Backend
 from stretto.gateway.bodies import read_body
+from stretto.gateway.pipeline import Outcome, Pipeline
 from stretto.gateway.responses import InvalidRequest
 from stretto.gateway.streams import EventStreams, Format
 from stretto.runtime.net.users import READER, User
@@ -26,27 +29,70 @@ T = TypeVar("T")
 _MAX_PIPELINE_BYTES = 16 << 20
 _MAX_PIPELINE_CALLS = 100_000
 _MAX_SUBSCRIBE_BYTES = 1 << 17
-_FRAMES = Format(wire.CONTENT_TYPE, wire.encode_frame)
+_WRITE_TIMEOUT_S = 60
+_FRAMES = Format(wire.CONTENT_TYPE, wire.encode_frame, lambda position: wire.encode_frame(None))
+
+_MAP_OF_TWO, _ARRAY_32 = b"\x82", b"\xdd"
+"""Headers of MessagePack. That of an array is followed by its length, in four bytes."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class _Operations(msgspec.Struct):
+    """A `wire.Execute` whose operations are not decoded yet."""
+
+    operations: msgspec.Raw
 
 
 class MsgpackApi:
     """Each public method handles the request of its name."""
 
-    def __init__(self, backend: Backend, streams: EventStreams, methods: Iterable[Method], max_request_bytes: int) -> None:
+    def __init__(self, backend: Backend, streams: EventStreams, methods: Iterable[Method], limits: Limits) -> None:
         self._backend = backend
         self._streams = streams
         self._queries = {method.call_type.__struct_config__.tag for method in methods if method.is_query}
-        self._max_bytes = _MAX_PIPELINE_BYTES + max_request_bytes
+        self._max_bytes = _MAX_PIPELINE_BYTES + limits.max_request_bytes
+        self._max_result_bytes = limits.max_result_bytes
 
-    async def execute(self, request: web.BaseRequest, user: User) -> web.Response:
+    async def execute(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
         body = await _decode(request, wire.Execute, self._max_bytes)
-        if len(body.operations) > _MAX_PIPELINE_CALLS:
-            raise RequestTooLarge(f"a pipeline of {len(body.operations)} calls exceeds the gateway's limit of {_MAX_PIPELINE_CALLS}")
         if user.role == READER and any(operation and name_in(operation) not in self._queries for operation in body.operations):
             check_may_write(user)
-        outcomes = await self._backend.execute_all(body.operations, body.timeout_ns, body.reads, body.life)
-        encodable = [outcome if isinstance(outcome, bytes) else wire.Failure.of(outcome) for outcome in outcomes]
-        return _response(wire.Executed(encodable, self._backend.life))
+        try:
+            timeout_ns = await self._backend.check_life(body.life, body.timeout_ns)
+            if len(body.operations) == 1:
+                result = await self._backend.execute(body.operations[0], timeout_ns, body.reads)
+                return _response(wire.Executed([result], self._backend.life))
+        except StrettoError as error:
+            return _response(wire.Executed([wire.Failure.of(error)] * len(body.operations), self._backend.life))
+        return await self._stream_pipeline(request, body.operations, timeout_ns)
+
+    async def _stream_pipeline(self, request: web.BaseRequest, operations: list[bytes], timeout_ns: int) -> web.StreamResponse:
+        """Write one `wire.Executed`, in as many parts as its outcomes arrive."""
+        response = web.StreamResponse(headers={"Content-Type": wire.CONTENT_TYPE})
+        buffer, left = bytearray(_MAP_OF_TWO + _encode("outcomes") + _ARRAY_32 + len(operations).to_bytes(4)), len(operations)
+
+        async def write(outcomes: list[Outcome]) -> None:
+            nonlocal buffer, left
+            left -= len(outcomes)
+            for outcome in outcomes:
+                buffer += _encode(outcome if isinstance(outcome, bytes) else wire.Failure.of(outcome))
+            if left:
+                async with asyncio.timeout(_WRITE_TIMEOUT_S):
+                    await response.prepare(request)
+                    await response.write(buffer)
+                buffer = bytearray()
+
+        try:
+            await Pipeline(self._backend, operations, timeout_ns, self._max_result_bytes).run(write)
+            buffer += _encode("life") + _encode(self._backend.life)
+            if not response.prepared:
+                return web.Response(body=buffer, content_type=wire.CONTENT_TYPE)
+            await response.write_eof(bytes(buffer))
+        except (ConnectionError, TimeoutError):  # the reader has left, or reads no more
+            if request.transport is not None:
+                request.transport.abort()
+        return response
 
     async def read_stale(self, request: web.BaseRequest, user: User) -> web.Response:
         body = await _decode(request, wire.ReadStale, self._max_bytes)
@@ -60,16 +106,26 @@ class MsgpackApi:
         body = await _decode(request, wire.Wait, _MAX_SUBSCRIBE_BYTES)
         if body.queue is not None:  # the first in a queue delays the others
             check_may_write(user)
-        wakeups = self._backend.wakeups(Interest(body.topic, body.queue, monotonic_ns() - body.waited_ns))
+        wakeups = self._streams.wakeups(Interest(body.topic, body.queue, monotonic_ns() - body.waited_ns))
         return await self._streams.serve(request, wakeups, _FRAMES)
 
 
 async def _decode(request: web.BaseRequest, kind: type[T], max_bytes: int) -> T:
     try:
-        return msgspec.msgpack.decode(await read_body(request, wire.CONTENT_TYPE, max_bytes), type=kind)
+        body = await read_body(request, wire.CONTENT_TYPE, max_bytes)
+        if kind is wire.Execute and len(body) > _MAX_PIPELINE_CALLS:
+            _check_calls(body)
+        return msgspec.msgpack.decode(body, type=kind)
     except (ValueError, TypeError, RecursionError) as error:
         raise InvalidRequest(f"invalid body: {error}") from None
 
 
+def _check_calls(body: bytes) -> None:
+    """Count a pipeline's calls without decoding them. The shorter headers of arrays cannot exceed the limit."""
+    header = memoryview(msgspec.msgpack.decode(body, type=_Operations).operations)[:5]
+    if header[:1] == _ARRAY_32 and (calls := int.from_bytes(header[1:])) > _MAX_PIPELINE_CALLS:
+        raise RequestTooLarge(f"a pipeline of {calls} calls exceeds the gateway's limit of {_MAX_PIPELINE_CALLS}")
+
+
 def _response(reply: object) -> web.Response:
-    return web.Response(body=msgspec.msgpack.encode(reply), content_type=wire.CONTENT_TYPE)
+    return web.Response(body=_encode(reply), content_type=wire.CONTENT_TYPE)

@@ -19,6 +19,7 @@ from stretto.gateway.access import Access
 from stretto.gateway.backend import Backend
 from stretto.gateway.json_api import JsonApi
 from stretto.gateway.msgpack_api import MsgpackApi
+from stretto.gateway.readiness import Readiness
 from stretto.gateway.responses import InvalidRequest, error_response
 from stretto.gateway.streams import EventStreams
 from stretto.runtime.host.client_host import ClientState
@@ -41,8 +42,6 @@ _IDLE_DRAIN_S = 0.5
 _DRAIN_POLL_S = 0.01
 _FLUSH_S = 2.0
 """How long the last responses may take to be written, in seconds."""
-_PROBE_TIMEOUT_NS = 800_000_000
-"""Less than the default timeout of a Kubernetes probe."""
 
 Handler: TypeAlias = Callable[[web.BaseRequest, User], Awaitable[web.StreamResponse]]
 
@@ -55,6 +54,7 @@ class Gateway:
         self._failures = Failures(logger)
         self._backend = Backend(state)
         self._streams = EventStreams(self._backend)
+        self._readiness = Readiness(self._backend)
         self._listener: Server | None = None
         self._outstanding = 0
         self._is_stopping = False
@@ -62,7 +62,7 @@ class Gateway:
         self._http = web.Server(self._handle, handler_cancellation=True, auto_decompress=False, access_log=None, logger=_parser_logger)
         methods, max_request_bytes = service.__stretto_methods__, state.config.limits.max_request_bytes
         json = JsonApi(self._backend, self._streams, service, max_request_bytes, access.needs_password)
-        msgpack = MsgpackApi(self._backend, self._streams, methods.values(), max_request_bytes)
+        msgpack = MsgpackApi(self._backend, self._streams, methods.values(), state.config.limits)
         self._routes: dict[str, tuple[str, Handler]] = {
             **{f"/call/{name}": ("POST", partial(json.call, method)) for name, method in methods.items()},
             "/events": ("GET", json.events),
@@ -127,7 +127,8 @@ class Gateway:
         if path == "/livez":
             return web.Response(text="ok\n")
         if path == "/readyz":
-            return await self._readiness()
+            is_ready = await self._readiness.check()
+            return web.Response(text="ok\n") if is_ready else web.Response(text="not ready\n", status=HTTPStatus.SERVICE_UNAVAILABLE)
         user = self._access.admit(request)
         if path not in self._routes:
             raise InvalidRequest(f"no route {path!r}: GET /openapi.json lists the service's methods", HTTPStatus.NOT_FOUND)
@@ -135,10 +136,3 @@ class Gateway:
         if request.method != verb:
             raise InvalidRequest(f"{path} takes {verb}, not {request.method}", HTTPStatus.METHOD_NOT_ALLOWED, headers={"Allow": verb})
         return await handler(request, user)
-
-    async def _readiness(self) -> web.Response:
-        try:
-            await self._backend.execute(b"", _PROBE_TIMEOUT_NS, True)
-        except StrettoError:
-            return web.Response(text="not ready\n", status=HTTPStatus.SERVICE_UNAVAILABLE)
-        return web.Response(text="ok\n")

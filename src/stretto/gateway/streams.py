@@ -5,24 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 from aiohttp import web
 
 from stretto.client.http.wire import HEARTBEAT_S, ErrorBody, Failure
-from stretto.client.subscription import AsyncSubscription, Event, check_subscription
+from stretto.client.subscription import Event, Interest, check_subscription
 from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, StrettoError
 from stretto.gateway.backend import Backend
 from stretto.gateway.responses import InvalidRequest, json_response
+from stretto.gateway.subscriptions import Relay, WaiterRelay
 
 
 class Format(NamedTuple):
-    """How a stream is written. `encode` gets None for a heartbeat."""
+    """How a stream is written. `heartbeat` gets the stream's position, if it has one."""
 
     content_type: str
-    encode: Callable[[Event | Failure | None], bytes]
+    encode: Callable[[Event | Failure], bytes]
+    heartbeat: Callable[[Event | None], bytes]
 
 
 class EventStreams:
@@ -30,19 +33,27 @@ class EventStreams:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._open: set[AsyncSubscription] = set()
+        self._open: set[Relay] = set()
         self._is_closed = False
 
-    def subscribe(self, topics: Sequence[str], after: Event | int | None) -> AsyncSubscription:
+    def subscribe(self, topics: Sequence[str], after: Event | int | None) -> Relay:
         """Raises InvalidRequest."""
         try:
             check_subscription(topics, after)
         except ValueError as error:
             raise InvalidRequest(str(error), argument="topic" if isinstance(error, UnicodeError) else "after") from None
-        return self._backend.subscribe(topics, after, None)
+        return cast(Relay, self._backend.subscribe(topics, after, None, Relay))
 
-    async def serve(self, request: web.BaseRequest, subscription: AsyncSubscription, format: Format) -> web.StreamResponse:
-        """Send the headers once the subscription has begun, then its events, and last its error."""
+    def wakeups(self, interest: Interest) -> Relay:
+        return cast(Relay, self._backend.wakeups(interest, partial(WaiterRelay, has_queue=interest.queue is not None)))
+
+    async def serve(
+        self, request: web.BaseRequest, subscription: Relay, format: Format, resumed: Event | None = None
+    ) -> web.StreamResponse:
+        """Send the headers once the subscription has begun, then its events, and last its error.
+
+        `resumed`: the position of an EventSource that reconnects. It gives up at any status but 200, so it gets an outage as an event.
+        """
         headers = {"Content-Type": format.content_type, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         response = web.StreamResponse(headers=headers)
         self._open.add(subscription)
@@ -53,16 +64,24 @@ class EventStreams:
                 event = await anext(subscription) if subscription.has_ended else None
                 await response.prepare(request)
                 while True:
-                    await response.write(format.encode(event))
-                    event = await _next_or_heartbeat(subscription)
+                    await response.write(format.heartbeat(subscription.position) if event is None else format.encode(event))
+                    try:
+                        event = await _next_or_heartbeat(subscription)
+                    except ClusterUnavailable:
+                        await response.write(format.heartbeat(subscription.position))
+                        raise
         except ConnectionError:
             pass  # the reader has left
         except StrettoError as error:
             failure = Failure(type(error).__name__, str(error), "not_applied")
-            if not response.prepared:
-                status = HTTPStatus.GONE if isinstance(error, EventsMissed | ClusterReset) else HTTPStatus.SERVICE_UNAVAILABLE
+            is_gone = isinstance(error, EventsMissed | ClusterReset)
+            if not response.prepared and (is_gone or resumed is None):
+                status = HTTPStatus.GONE if is_gone else HTTPStatus.SERVICE_UNAVAILABLE
                 return json_response(msgspec.json.encode(ErrorBody(failure)), status)
             with suppress(ConnectionError):
+                if not response.prepared:
+                    await response.prepare(request)
+                    await response.write(format.heartbeat(resumed))
                 await response.write(format.encode(failure))
         finally:
             self._open.discard(subscription)
@@ -79,7 +98,7 @@ def _stopping_error() -> ClusterUnavailable:
     return ClusterUnavailable("the gateway is stopping; subscribe again after the last event")
 
 
-async def _next_or_heartbeat(subscription: AsyncSubscription) -> Event | None:
+async def _next_or_heartbeat(subscription: Relay) -> Event | None:
     try:
         async with asyncio.timeout(HEARTBEAT_S):
             return await anext(subscription)
