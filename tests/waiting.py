@@ -21,9 +21,11 @@ def alive(temporary: Path) -> list[int]:
     return found
 
 
-def wait_for(condition: Any, what: str) -> None:
+def wait_for(condition: Any, what: str = "the condition does not hold") -> None:
     """Until it holds."""
     deadline = time.monotonic() + 120
+    pause_s = 0.005
     while not condition():
         assert time.monotonic() < deadline, what
-        time.sleep(0.05)
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, 0.05)

@@ -8,12 +8,12 @@ import os
 import signal
 
 import pytest
-from test_driver import CALM
 
 import stretto
 from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
+from support.configurations import CALM
 
 
 @pytest.fixture

@@ -12,13 +12,13 @@ from contextlib import ExitStack, suppress
 import pytest
 import uvloop
 from msgspec.structs import replace
-from test_driver import with_keys
 
 import stretto
 from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import AsyncIds, Counters, Locks, Queues, hold, take
 from stretto.transactions import Store
+from support.configurations import with_keys
 from waiting import wait_for
 
 Shop = stretto.combine(KeyValueStore, Counters, Locks, Queues)

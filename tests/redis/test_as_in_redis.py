@@ -1,7 +1,8 @@
 """Version 3 of the store replies as a real Redis did, where version 2 does not."""
 
 import pytest
-from test_redis_versions import replies_of, reply_of
+
+from support.redis_replies import replies_of, reply_of
 
 
 def check(script, expected):

@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import importlib
 import itertools
 import json
-import os
 import shutil
-import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 from urllib.request import HTTPCookieProcessor, build_opener
 
@@ -27,11 +21,9 @@ import tasks
 from gateways import Server, config_of, serving
 
 from stretto.runtime.net.ports import free_ports
+from support.task_workers import COUNT, SQUARES, wait_for_port, working
 
 pytestmark = pytest.mark.xdist_group("redis programs")
-
-COUNT = 60
-SQUARES = [number * number for number in range(COUNT)]
 
 
 @pytest.fixture(scope="module")
@@ -53,21 +45,6 @@ def server(shared: Server) -> Iterator[Server]:
     shared.client().flushall()
     yield shared
     gc.collect()  # results of celery ask the server once more when they are deleted
-
-
-@contextmanager
-def working(*command: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A worker process, which finds the tasks."""
-    process = subprocess.Popen([sys.executable, "-m", *command], cwd=Path(__file__).parent, env=os.environ | {"PYTHONPATH": "."})
-    try:
-        yield process
-    finally:
-        process.terminate()
-        try:
-            process.wait(20)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
 
 
 def check(server: Server, results: Callable[[], list[Any]]) -> None:
@@ -251,12 +228,3 @@ def test_a_project_of_django_with_celery(server: Server, monkeypatch: pytest.Mon
         assert [order["number"] for order in orders] == list(range(1, COUNT + 1)), "the session has forgotten something"
         for order in orders:
             assert visit(f"packed/{order['number']}/{order['task']}") == {"result": f"order {order['number']} is packed", "times": 1}
-
-
-def wait_for_port(port: int) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
-            return
-        time.sleep(0.02)
-    pytest.fail(f"nobody listens at port {port}")

@@ -5,7 +5,6 @@ import zlib
 from dataclasses import asdict
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from stretto.core.state_machine import encode
@@ -13,9 +12,10 @@ from stretto.redis.data import rdb_functions
 from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.legacy import scripting
 from stretto.redis.lua import functions, runtime
-from stretto.redis.store import Answer, RedisStore
+from stretto.redis.store import RedisStore
 from stretto.redis.versions import LATEST_VERSION, rules_of
 from stretto.services.service import ServiceMachine
+from support.redis_replies import replies_of, reply_of
 
 RECORDED = Path(__file__).with_name("recorded") / "version-1.json.zz"
 """Commands, and the results that commit a670420 gave one after the other."""
@@ -93,17 +93,6 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
     assert b":1\r\n" in ask(b"EVAL", b"return 1", b"0")
 
 
-def replies_of(version, *batches):
-    """The replies to requests of commands, a second after each other, and the messages that they have published."""
-    machine, replies = ServiceMachine(RedisStore), b""
-    machine.change_version(version, 0, 0)
-    for second, commands in enumerate(batches):
-        words = [command.encode().split() if isinstance(command, str) else command for command in commands]
-        result, _ = machine.execute(encode(("run", [(0, 2, words)])), (1_800_000_000 + second) * 1_000_000_000, 1)
-        replies = msgspec.msgpack.decode(result, type=list[Answer])[0].reply
-    return replies, [(channel, text) for channel, text, _ in machine.service.messages.values()]
-
-
 @pytest.mark.parametrize(("version", "expected"), [(1, b"$-1\r\n"), (2, b"$-1\r\n"), (3, b"$3\r\nnew\r\n")])
 def test_a_value_keeps_no_expiry_that_has_passed(version, expected):
     expiring = [f"SET {key} old PX 500" for key in (*range(MAX_EXPIRED), "last")]
@@ -122,10 +111,6 @@ def test_a_script_that_only_reads_publishes_nothing(version, name):
     """Readers may run such scripts."""
     reply, messages = replies_of(version, [[b"EVAL_RO", b"return redis.call(ARGV[1], 'channel', 'text')", b"0", name]])
     assert (reply[:19], len(messages)) == ((b"-ERR Write commands", 0) if version > 2 else (b":0\r\n", 1))
-
-
-def reply_of(version, script):
-    return replies_of(version, [[b"EVAL", script, b"0"]])[0]
 
 
 def test_next_gives_the_value_false():

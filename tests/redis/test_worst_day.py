@@ -21,11 +21,11 @@ import oracle
 import pytest
 import tasks
 from gateways import config_of, serving
-from test_programs import COUNT, SQUARES, wait_for_port, working
 
 import redis
 from forks import forked
 from stretto.runtime.net.ports import free_ports
+from support.task_workers import COUNT, SQUARES, wait_for_port, working
 from waiting import wait_for
 
 pytestmark = [pytest.mark.xdist_group("redis programs"), pytest.mark.thorough]

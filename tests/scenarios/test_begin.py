@@ -15,25 +15,10 @@ from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, BootstrapReply, Join, JoinReply, Request
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.testing.stage import CLIENT_BASE, Stage
+from support.blank_replicas import blank, made_new
 
 FLAG = Start(bootstrap=True, unattended=True)
 WAITING, SERVING = "lost state", "normal"
-
-
-def made_new(stage, *indices, start=Start()):  # noqa: B008 (it is frozen)
-    """These machines are replaced: nothing is left of them."""
-    for index in indices:
-        stage.crash(index)
-        stage.ports[index].records = []
-    for index in indices:
-        stage._begin_again(index, start)
-
-
-def blank(n=3, protocol=ADAPTIVE, durable=False):
-    stage = Stage(protocol, n, NullMachine, durable=durable)
-    made_new(stage, *range(n))
-    stage.lose()
-    return stage
 
 
 def with_an_order(stage):

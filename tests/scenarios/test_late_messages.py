@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 from acting import MS
 from msgspec.structs import replace
-from test_recreated_cluster import CODEC, PROTOCOLS, add, recreate_cluster
 
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
@@ -36,6 +35,7 @@ from stretto.replication.reconfig.observer import Observer
 from stretto.services.service import newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import CLIENT_BASE, Stage
+from support.recreated_clusters import CODEC, PROTOCOLS, add, recreate_cluster
 
 OUTSIDE = CLIENT_BASE + 99
 

@@ -9,8 +9,6 @@ from typing import cast
 import msgspec
 import pytest
 from epochs import MS
-from test_reconfiguration_under_faults import CODEC, PLANS, WALKS, Sum, Walk
-from test_recreated_cluster import recreate_cluster
 
 from kinds import all_if_thorough
 from publishing_services import Shop
@@ -39,6 +37,8 @@ from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine, newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import InFlight, Stage, StagePort
+from support.reconfiguration_walks import CODEC, PLANS, WALKS, Sum, Walk
+from support.recreated_clusters import recreate_cluster
 
 FOLLOWER = (1 << 20) + 50
 PROGRAM = 7

@@ -13,38 +13,20 @@ from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ClusterReset
-from stretto.core.node import Client
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, AdaptiveReply
 from stretto.protocols.nopaxos.messages import Stamped
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.replication.messages import GetResult, Query, Request, WrongCluster
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.service import ServiceMachine
 from stretto.testing import RecordingPort
 from stretto.testing.stage import InFlight, Stage
-
-CODEC = ServiceCodec(KeyValueStore)
-PROTOCOLS = [name for name in catalog.protocol_names() if name != "unreplicated"]
-
-
-def recreate_cluster(stage: Stage, keep=lambda flight: True) -> None:
-    """All replicas end, and are started for the first time again. What is in flight is lost."""
-    for index in range(stage.config.n):
-        stage.crash(index)
-    stage.lose()
-    for index in range(stage.config.n):
-        stage.bootstrap(index)
-    stage.run(50 * MS, keep)
-    assert all(replica.metrics()["in_service"] for replica in stage.replicas)
+from support.recreated_clusters import CODEC, PROTOCOLS, add, recreate_cluster
 
 
 def session_of(flight: InFlight) -> int:
     return cast(Request, flight.message).session
-
-
-def add(stage: Stage, client: Client, step: int) -> int:
-    return stage.call(client, CODEC.encode("increment", (b"n", step)))
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)

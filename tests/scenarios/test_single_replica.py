@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 from acting import MS, open_sessions
-from test_time import PROTOCOLS, Cluster
 
 from stretto.catalog import protocol
 from stretto.core.config import Limits, Timeouts
@@ -12,6 +11,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.messages import AdaptiveReply
 from stretto.replication.messages import Request, StoredChunk
 from stretto.testing.stage import Stage
+from support.timed_cluster import PROTOCOLS, Cluster
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated"])

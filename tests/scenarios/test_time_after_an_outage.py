@@ -10,14 +10,13 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from test_time import HOUR_S, SECOND, Cluster
-from test_time_under_long_faults import CUT, RARE_HEARTBEATS, Links, deafen
 
 from kinds import all_if_thorough
 from stretto.core.leases import MARGIN_S, SHARE
 from stretto.lab.simulation.world import EPOCH_NS
 from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.replication.messages import OPEN_SESSION, GetTime, Request
+from support.timed_cluster import CUT, HOUR_S, RARE_HEARTBEATS, SECOND, Cluster, Links, deafen
 
 OUTAGE_S = 200
 NO_SUSPICION = replace(RARE_HEARTBEATS, leader_timeout_ms=20_000)

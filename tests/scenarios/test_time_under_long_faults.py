@@ -8,47 +8,13 @@ from itertools import product
 from random import Random
 
 import pytest
-from test_time import HOUR_S, SECOND, Cluster
 
 from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 from stretto.replication.clocks.samples import origin_of
 from stretto.replication.messages import Join
-
-RARE_HEARTBEATS = Timeouts(
-    sync_interval_ms=100,
-    sync_timeout_ms=200,
-    leader_timeout_ms=600,
-    view_change_timeout_ms=300,
-    retransmit_ms=100,
-    client_retransmit_ms=100,
-)
-CUT = float("inf")
-
-
-class Links:
-    """A network in which links are slow or cut. It takes the place of the world's network."""
-
-    def __init__(self, world):
-        self.network, world._network = world._network, self
-        self.at_once, self.faults = self.network.at_once, []
-
-    @contextmanager
-    def delayed(self, machine, others, way, delay_s):
-        out, back = {(machine.address, other.address) for other in others}, {(other.address, machine.address) for other in others}
-        fault = {"out": out, "in": back, "both": out | back}[way], delay_s
-        self.faults.append(fault)
-        yield
-        self.faults.remove(fault)
-
-    def carry(self, leaves_ns, source, destination, size, deliver):
-        def delay(receiver, arrives_ns):
-            delay_s = sum(delay_s for links, delay_s in self.faults if (source, receiver) in links)
-            if delay_s != CUT:
-                deliver(receiver, arrives_ns + round(delay_s * SECOND))
-
-        self.network.carry(leaves_ns, source, destination, size, delay)
+from support.timed_cluster import CUT, HOUR_S, RARE_HEARTBEATS, SECOND, Cluster, Links, deafen
 
 
 class BusyCluster(Cluster):
@@ -171,13 +137,6 @@ def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
         cluster.work(12)
         reports = [replica.node.metrics()["clock_offsets_ms"] for replica in cluster.replicas]
     assert reports == [pytest.approx({"0": 0, "1": 0}, abs=1)] * 2 + [{}]
-
-
-def deafen(monkeypatch, replicas, source):
-    """These replicas lose the replies about the time from one other."""
-    for replica in replicas:
-        keeper = replica.node.clock.keeper
-        monkeypatch.setattr(keeper, "hear", lambda peer, *rest, hear=keeper.hear: peer == source or hear(peer, *rest))
 
 
 def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatch):

@@ -5,12 +5,12 @@ from itertools import count
 from random import Random
 
 import pytest
-from test_repair import Groups, run_until
 
 from local_groups import Client
 from stretto.core.errors import SessionExpired, StrettoError
 from stretto.transactions import GroupUnavailable
 from stretto.transactions.coordinator import Coordinator
+from support.repairable_groups import Groups, run_until
 
 
 @pytest.mark.parametrize("lost", [False, True])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import Enum
-from itertools import count
 from random import Random
 
 import pytest
@@ -15,71 +14,10 @@ from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.ranges import hashed
-from stretto.transactions.steps import Later, Pause
 from stretto.transactions.transaction import Draft
+from support.repairable_groups import Groups, run_until
 
 KEYS = "abmntu"
-
-
-class Groups(World):
-    """Groups that can be backed up and lost, and clients that take their steps alone."""
-
-    def __init__(self, splits=SPLITS, service=TransactionalStore):
-        super().__init__(service, is_spread=False)
-        self.splits = splits
-        self.seeds = count()
-        self.empty = self.backup("first")
-        self.take(self.client().read_places())
-
-    def client(self):
-        return Coordinator(self.groups, self.splits, Random(next(self.seeds)))
-
-    def backup(self, group):
-        return self.groups[group]._machine.snapshot()
-
-    def lose(self, group, backup=None):
-        machine = self.groups[group]._machine
-        machine.restore(backup or self.empty)
-        if backup is not None:
-            machine.restored(0)
-
-    def take(self, steps, max_steps=10_000, replies=None):
-        """What the steps return; None if the client dies after `max_steps` of them."""
-        for _ in range(max_steps):
-            try:
-                step = steps.send(replies)
-            except StopIteration as end:
-                return end.value
-            replies = None
-            if isinstance(step, Later):
-                self.take(step.steps)
-            elif not isinstance(step, Pause):
-                replies = [self.perform(ask) for ask in step]
-        assert max_steps < 10_000, "the steps do not end"
-        return None
-
-    def writing(self, **values):
-        draft = Draft(self.client())
-        for key, value in values.items():
-            draft[key] = value
-        return draft._end()
-
-    def write(self, **values):
-        self.take(self.writing(**values))
-
-    def read(self, *keys):
-        draft = Draft(self.client())
-        self.take(draft._read(keys))
-        return [draft._known(key, None) for key in keys]
-
-    def shift(self, key, group, max_steps=10_000):
-        self.take(self.client().move(key, chr(ord(key) + 1), group), max_steps)
-
-    def repair(self, max_steps=10_000):
-        return self.take(self.client().repair(lost=True), max_steps)
-
-    def owners(self, key):
-        return [name for name, group in self.groups.items() if group.read_holdings().owns(key)]
 
 
 @pytest.fixture
@@ -510,11 +448,6 @@ def test_a_group_that_was_added_after_a_repair_remembers_its_generation(groups):
     for name, backup in backups.items():
         groups.lose(name, backup)
     assert groups.repair().generation > previous
-
-
-def run_until(client, method):
-    while not client.calls or client.calls[0][1].method.__name__ != method:
-        client.act()
 
 
 def test_a_move_goes_on_with_a_chunk_that_a_repair_has_put_back(groups):

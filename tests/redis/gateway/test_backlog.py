@@ -9,12 +9,12 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from test_gateway_recreated_cluster import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog
 from stretto.redis.gateway.server import Gateway
 from stretto.runtime.net.users import with_password
+from support.resp import Transport
 
 STEPS_PER_S = 200
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 from oracle import Connection
-from test_gateway import wait_until
 
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import GIVEN_UP_SECONDS
 from stretto.redis.store import ENOUGH_REPLY_BYTES
+from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis blocked clients")
 
@@ -36,7 +36,7 @@ def outage(server, client):
     [replica] = server.cluster.children
     os.kill(replica.pid, signal.SIGSTOP)
     try:
-        wait_until(lambda: Path(f"/proc/{replica.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
+        wait_for(lambda: Path(f"/proc/{replica.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
         for _ in range(2):  # the gateway has read the replica's last reply
             client.client_id()
         yield
@@ -51,7 +51,7 @@ def clients_in(client, command):
 def block(client, connect, command):
     """A connection that has found nothing, and waits."""
     connection = connect(command)
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
     return connection
 
 
@@ -60,9 +60,9 @@ def test_pop_sent_and_abandoned_in_an_outage_takes_nothing(server, client, conne
     client.expire("q", 1_000)
     with outage(server, client):
         worker = connect("BLMPOP 0 1 q LEFT COUNT 2")
-        wait_until(lambda: clients_in(client, "blmpop"))
+        wait_for(lambda: clients_in(client, "blmpop"))
         worker.close()
-        wait_until(lambda: not clients_in(client, "blmpop"))
+        wait_for(lambda: not clients_in(client, "blmpop"))
         looking = connect("LLEN q")
     assert looking.reply() == (":", b"2")
     assert client.lrange("q", 0, -1) == [b"a", b"b"]
@@ -73,9 +73,9 @@ def test_pop_abandoned_in_an_outage_takes_no_element_pushed_in_it(server, client
     worker = block(client, connect, "BLPOP q 0")
     with outage(server, client):
         producer = connect("RPUSH q a")
-        wait_until(lambda: clients_in(client, "rpush"))
+        wait_for(lambda: clients_in(client, "rpush"))
         worker.close()
-        wait_until(lambda: not clients_in(client, "blpop"))
+        wait_for(lambda: not clients_in(client, "blpop"))
         producer.send([b"DEL", b"q"])
     assert [producer.reply() for _ in range(2)] == [(":", b"1"), (":", b"1")]
     assert not client.exists("q")
@@ -105,9 +105,9 @@ def test_unblock_says_whether_the_client_got_nothing(server, client, connect, el
         client.rpush("q", element)
     with outage(server, client):
         worker = connect("BLPOP q 0")
-        wait_until(lambda: clients_in(client, "blpop"))
+        wait_for(lambda: clients_in(client, "blpop"))
         operator = connect(f"CLIENT UNBLOCK {clients_in(client, 'blpop')[0]}")
-        wait_until(lambda: len(clients_in(client, "client")) == 2)
+        wait_for(lambda: len(clients_in(client, "client")) == 2)
     assert (operator.reply(), worker.reply()) == ((":", unblocked), ("*", reply))
 
 
@@ -116,7 +116,7 @@ def test_woken_client_that_leaves_the_element_wakes_the_next(client, connect, fi
     client.set("text", "no list")
     woken = block(client, connect, first)
     second = connect(f"BLPOP q {RETRY_SECONDS * 0.9}")
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 2)
     client.pipeline().rpush("q", "a").rpush("urgent", "b").execute()
     woken.reply()
     assert second.reply() == ("*", [("$", b"q"), ("$", b"a")])
@@ -138,14 +138,14 @@ def test_command_retried_in_an_outage_runs_at_most_twice(server, client, command
         give_up()
         give_up()
         time.sleep(GIVEN_UP_SECONDS * (not gives_up_last))
-    wait_until(lambda: not clients_in(client, "incr"))
+    wait_for(lambda: not clients_in(client, "incr"))
     assert client.incr("count") <= 3
 
 
 def test_a_command_that_brings_nothing_lets_nobody_overtake(client, connect):
     first = block(client, connect, "BLPOP q 0")
     second = connect("BLPOP q 0")
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 2)
     client.pipeline(transaction=False).delete("q").rpush("q", "a").rpush("q", "b").execute()
     assert [each.reply()[1][1] for each in (first, second)] == [("$", b"a"), ("$", b"b")]
 
@@ -170,7 +170,7 @@ def test_disconnected_client_with_megabytes_behind_its_pop_takes_nothing(client,
     for _ in range(12):
         worker.send([b"SET", b"large", b"x" * 1_000_000])
     worker.close()
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 0)
     client.rpush("q", "a")
     assert (client.llen("q"), client.exists("large")) == (1, 0)
 
@@ -205,7 +205,7 @@ def test_a_move_goes_on_waiting_while_its_source_has_another_type(client, connec
 
 def test_clients_that_wait_for_two_types_at_one_key_are_served_before_later_commands(client, connect):
     of_list, of_set = block(client, connect, "BLPOP q 0"), connect("BZPOPMIN q 0")
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 2)
     assert client.pipeline(transaction=False).zadd("q", {"a": 1}).rpush("q", "b").exists("q").execute() == [1, 1, 0]
     assert (of_set.reply()[1][1], of_list.reply()[1][1]) == (("$", b"a"), ("$", b"b"))
 
@@ -214,7 +214,7 @@ def test_large_elements_go_to_the_first_clients_before_later_commands(client, co
     workers = []
     for _ in range(5):
         workers.append(connect("BLPOP q 0"))
-        wait_until(lambda: client.info("clients")["blocked_clients"] == len(workers))
+        wait_for(lambda: client.info("clients")["blocked_clients"] == len(workers))
     large = [letter * ENOUGH_REPLY_BYTES for letter in (b"a", b"b", b"c")]
     assert client.pipeline(transaction=False).rpush("q", *large).llen("q").rpush("q", "d", "d").execute() == [3, 0, 2]
     assert b"".join(worker.reply()[1][1][1][:1] for worker in workers) == b"abcdd"

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 from oracle import Connection
-from test_gateway_recreated_cluster import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.server import Gateway
 from stretto.runtime.net.users import with_password
+from support.resp import Transport
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis fences")

@@ -9,7 +9,6 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -19,7 +18,6 @@ from typing import Any
 import pytest
 from gateways import Server, config_of, serving
 from oracle import Connection, read_reply
-from test_parser import wire
 
 import redis
 from stretto.core.config import Limits, Timeouts
@@ -28,6 +26,8 @@ from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import UNPARSED_BYTES
 from stretto.redis.gateway.registry import MAX_CLIENTS
 from stretto.runtime.net.users import read_users
+from support.resp import wire
+from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
 
@@ -65,13 +65,6 @@ def test_commands_and_pipelines(client: redis.Redis) -> None:
     assert sorted(client.scan_iter(count=1)) == [b"a", b"h", b"l", b"z"]
     with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
         client.incr("l")
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
 
 
 def count(key: str, pipeline: redis.client.Pipeline) -> None:
@@ -130,7 +123,7 @@ def test_a_client_waits_for_an_element(server: Server, client: redis.Redis) -> N
         waiting = []
         for _ in range(3):
             waiting.append(threads.submit(server.client().blpop, ["other", "q"], 20))
-            wait_until(lambda: client.info("clients")["blocked_clients"] == len(waiting))
+            wait_for(lambda: client.info("clients")["blocked_clients"] == len(waiting))
         client.set("q", "a string is nothing to wait for")
         client.delete("q")
         client.rpush("q", "a", "b")
@@ -140,7 +133,7 @@ def test_a_client_waits_for_an_element(server: Server, client: redis.Redis) -> N
         assert waiting[2].result(60) == pair(b"q", b"c")
         least = threads.submit(server.client().bzpopmin, ["z"], 20)
         moved = threads.submit(server.client().brpoplpush, "q", "r", 20)
-        wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+        wait_for(lambda: client.info("clients")["blocked_clients"] == 2)
         client.zadd("z", {"m": 2})
         with client.pipeline() as pipeline:
             pipeline.lpush("q", "x")
@@ -172,10 +165,10 @@ def test_clients_wait_for_entries_of_streams(server: Server, client: redis.Redis
     with ThreadPoolExecutor() as threads:
         readers = [threads.submit(server.client().xread, {"s": "$", "other": "$"}, block=60_000) for _ in range(3)]
         consumers = [threads.submit(server.client().xreadgroup, "g", name, {"s": ">"}, 1, 60_000) for name in "ab"]
-        wait_until(lambda: client.info("clients")["blocked_clients"] == 5)
+        wait_for(lambda: client.info("clients")["blocked_clients"] == 5)
         client.xadd("s", {"f": "v"}, id="2")
         assert [entries_of(reader.result(60)) for reader in readers] == [[b"2-0"]] * 3
-        wait_until(lambda: any(consumer.done() for consumer in consumers))
+        wait_for(lambda: any(consumer.done() for consumer in consumers))
         assert client.info("clients")["blocked_clients"] == 1
         client.xadd("s", {"f": "v"}, id="3")
         assert sorted(entries_of(consumer.result(60)) for consumer in consumers) == [[b"2-0"], [b"3-0"]]
@@ -191,7 +184,7 @@ def test_group_reader_unblocks_when_its_group_is_gone(server: Server, client: re
     client.xgroup_create("s", "g", mkstream=True)
     with ThreadPoolExecutor() as threads:
         consumer = threads.submit(server.client().xreadgroup, "g", "a", {"s": ">"}, block=0)
-        wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+        wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
         began = time.monotonic()
         client.execute_command(*end)  # type: ignore[no-untyped-call]
         with pytest.raises(redis.ResponseError, match=r"NOGROUP|WRONGTYPE"):
@@ -202,12 +195,12 @@ def test_group_reader_unblocks_when_its_group_is_gone(server: Server, client: re
 def test_a_client_that_waits_no_more_takes_nothing(server: Server, client: redis.Redis) -> None:
     connection = Connection(server.port)
     connection.send([b"BLPOP", b"q", b"0"])
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
     connection.close()
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 0)
     connection = Connection(server.port)
     connection.send([b"BLPOP", b"q", b"0"])
-    wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+    wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
     [blocked] = [each for each in client.client_list() if each["flags"] == "b"]
     assert client.client_unblock(int(blocked["id"]))
     assert connection.reply() == ("*", None)
@@ -220,13 +213,13 @@ def test_disconnect_is_noticed_with_input_behind_a_blocking_command(server, clie
     for behind in (b"", wire(b"SET", b"a", b"1"), wire(b"SET", b"a", b"x" * 10_000) * 50):
         with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
             raw.sendall(wire(b"BLPOP", b"q", b"0"))
-            wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+            wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
             raw.sendall(behind)
         if len(behind) > 1_000:  # the end of the connection may still be on its way
-            wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
+            wait_for(lambda: client.info("clients")["blocked_clients"] == 0)
         client.rpush("q", "a")
         assert client.lrange("q", 0, -1) == [b"a"]
-        wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
+        wait_for(lambda: client.info("clients")["blocked_clients"] == 0)
         client.delete("q")
 
 
@@ -235,7 +228,7 @@ def test_blocked_client_gets_an_element_before_any_later_command(server, client)
     script = client.register_script("return redis.call('rpush', KEYS[1], ARGV[1])")
     for number in range(20):
         waiting.send([b"BLPOP", b"q", b"0"])
-        wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+        wait_for(lambda: client.info("clients")["blocked_clients"] == 1)
         with client.pipeline(transaction=False) as pipeline:
             if number % 2:
                 pipeline.rpush("q", number)
@@ -269,7 +262,7 @@ def test_messages(server: Server, client: redis.Redis) -> None:
     listener.unsubscribe()  # type: ignore[no-untyped-call]
     listener.punsubscribe()  # type: ignore[no-untyped-call]
     listener.get_message(timeout=60)
-    wait_until(lambda: client.info("stats")["pubsub_channels"] == 0)
+    wait_for(lambda: client.info("stats")["pubsub_channels"] == 0)
     assert client.publish("news", "4") == 0
     listener.close()
 
@@ -386,7 +379,7 @@ def test_a_subscriber_that_does_not_read_is_closed(server: Server, client: redis
     connection.call([b"SUBSCRIBE", b"news"])
     for _ in range(60):
         client.publish("news", b"x" * 1_000_000)
-    wait_until(lambda: client.info("stats")["pubsub_channels"] == 0)
+    wait_for(lambda: client.info("stats")["pubsub_channels"] == 0)
     assert resident_bytes(server.process.pid) - before < 150_000_000
     connection.close()
 
@@ -416,7 +409,7 @@ def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> 
     for raw in raws:
         raw.close()
     assert client.get("a") == b"1"
-    wait_until(lambda: client.info("clients")["connected_clients"] < 20)
+    wait_for(lambda: client.info("clients")["connected_clients"] < 20)
 
 
 @pytest.mark.thorough
@@ -438,7 +431,7 @@ def test_ten_thousand_idle_connections(server: Server) -> None:
         assert client.incr("n")
         assert client.info("clients")["connected_clients"] == MAX_CLIENTS
         assert resident_bytes(server.process.pid) - before < 150_000_000
-    wait_until(lambda: client.info("clients")["connected_clients"] < 20)
+    wait_for(lambda: client.info("clients")["connected_clients"] < 20)
 
 
 def test_server_introspection_commands(server, client):
@@ -447,8 +440,8 @@ def test_server_introspection_commands(server, client):
     assert (info["redis_version"], info["role"], info["db0"]["keys"]) == ("7.2.0", "master", client.dbsize())
     assert info["db0"]["expires"] >= 1
     [replica] = server.cluster.children
-    wait_until(lambda: client.info("memory")["used_memory"] != client.info("memory")["used_memory_gateway"])
-    wait_until(lambda: client.info("memory")["used_memory"] > resident_bytes(replica.pid) / 2)  # it is measured every ten seconds
+    wait_for(lambda: client.info("memory")["used_memory"] != client.info("memory")["used_memory_gateway"])
+    wait_for(lambda: client.info("memory")["used_memory"] > resident_bytes(replica.pid) / 2)  # it is measured every ten seconds
     assert client.config_get("maxmemory*") == {"maxmemory": "0", "maxmemory-policy": "noeviction"}
     client.client_setname("me")
     assert client.client_getname() in ("me", b"me")

@@ -13,27 +13,7 @@ from stretto.core.state_machine import encode
 from stretto.redis.gateway.server import Gateway
 from stretto.redis.store import Answer, News
 from stretto.runtime.net.users import with_password
-
-
-class Transport:
-    """Knows whether it is open, and what was written to it."""
-
-    is_open = True
-    written = b""
-
-    def set_write_buffer_limits(self, high: int) -> None: ...
-
-    def get_write_buffer_size(self):
-        return 0
-
-    def get_extra_info(self, name: str) -> Any:
-        return SimpleNamespace(setsockopt=lambda *option: None) if name == "socket" else None
-
-    def write(self, data: bytes) -> None:
-        self.written += data
-
-    def abort(self) -> None:
-        self.is_open = False
+from support.resp import Transport
 
 
 def test_all_connections_end_with_the_state_of_the_cluster() -> None:

@@ -5,11 +5,11 @@ from contextlib import closing
 import pytest
 from gateways import gateway
 from oracle import Connection
-from test_gateway import wait_until
 
 from stretto.cli.redis_clusters import LARGEST_REQUEST_BYTES, LARGEST_RESULT_BYTES
 from stretto.redis.gateway import blocked
 from stretto.redis.store import MAX_MARKED
+from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis many marks")
 
@@ -47,11 +47,11 @@ def test_clients_are_woken_though_their_key_is_not_marked_any_more(server, other
     with closing(Connection(other.port)) as first, closing(Connection(other.port)) as second, other.client() as asking:
         for connection in (first, second):
             connection.send(blocking.encode().split())
-        wait_until(lambda: asking.info("clients")["blocked_clients"] == 2)
+        wait_for(lambda: asking.info("clients")["blocked_clients"] == 2)
         forget_marks(server)
         for command in bringing:
             client.execute_command(*command.split())
-        wait_until(lambda: asking.info("clients")["blocked_clients"] == 0)
+        wait_for(lambda: asking.info("clients")["blocked_clients"] == 0)
         assert first.reply()[1]
         assert second.reply()[1]
 
@@ -75,7 +75,7 @@ def test_subscribers_are_disconnected_when_the_events_are_too_large(server, clie
             client.set(key, 1)
             watching.call([b"WATCH", key])
         client.flushall()
-        wait_until(lambda: not client.pubsub_channels())
+        wait_for(lambda: not client.pubsub_channels())
     with closing(Connection(server.port)) as subscriber:
         subscriber.call([b"SUBSCRIBE", b"news"])
         client.publish("news", "text")

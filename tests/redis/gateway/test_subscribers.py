@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 from gateways import config_of, gateway, serving
 from oracle import Connection
-from test_gateway_recreated_cluster import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
@@ -16,6 +15,7 @@ from stretto.redis.gateway.server import Gateway
 from stretto.redis.store import RedisStore
 from stretto.runtime.net.users import with_password
 from stretto.services.service import newest
+from support.resp import Transport
 
 pytestmark = pytest.mark.xdist_group("redis subscribers")
 

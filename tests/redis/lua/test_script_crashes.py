@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 from lupa import lua51
-from test_redis_versions import replies_of, reply_of
 
 from stretto.redis.lua import c_stack, runtime
 from stretto.redis.resp.replies import CommandError
 from stretto.redis.store import RedisStore
 from stretto.redis.versions import rules_of
 from stretto.services.deep_stack import STACK_BYTES, on_own_stack
+from support.redis_replies import replies_of, reply_of
 
 TEXTS = "local s, p = ('a'):rep(300000), ('a?'):rep(300000) "
 COMPLEX, MANY = "user_script:1: pattern too complex", "user_script:1: too many results to unpack"
@@ -42,7 +42,8 @@ CRASHING = {
 }
 REPLICA = """
 import resource, sys, threading
-from test_redis_versions import RedisStore, reply_of
+from stretto.redis.store import RedisStore
+from support.redis_replies import reply_of
 
 def run():
     for script in sys.argv[2:]:
@@ -61,7 +62,7 @@ else:
 @pytest.mark.parametrize(("main_kb", "thread_kb"), [(8_192, 0), (1_024, 0), (8_192, 256), (8_192, 4_096)])
 def test_a_script_gets_an_error_on_any_stack(main_kb, thread_kb):
     command = ["prlimit", f"--stack={main_kb << 10}", sys.executable, "-c", REPLICA, str(thread_kb << 10), *CRASHING]
-    lines = subprocess.check_output(command, cwd=Path(__file__).parents[1], text=True, timeout=100).splitlines()
+    lines = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True, timeout=100).splitlines()
     for line, (script, expected) in zip(lines, CRASHING.items(), strict=True):
         assert expected in line, script
 

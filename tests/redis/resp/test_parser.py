@@ -7,12 +7,9 @@ from random import Random
 import pytest
 
 from stretto.redis.resp.parser import FastReader, Parser, TooLarge, split_words
+from support.resp import wire
 
 LARGEST = 10_000
-
-
-def wire(*words: bytes) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
 @pytest.fixture(params=["hiredis", "pure"])

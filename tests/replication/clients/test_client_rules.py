@@ -1,14 +1,14 @@
 """Single rules of a client: when a read is a query, and what it learns from results."""
 
 import pytest
-from test_clock_sync import ClockPort, T
-from test_session_client import CLIENT, MS, OPENED, Caller
 
 from stretto import catalog
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.results import REFERENCE_BYTES, reference_to
 from stretto.protocols.adaptive.messages import SPECULATIVE, AdaptiveReply
 from stretto.replication.messages import Query, Request, TimeQuality, TimeReply
+from support.callers import CLIENT, MS, OPENED, Caller
+from support.clocks import ClockPort, T
 
 
 class WarmCaller(Caller):

@@ -2,14 +2,13 @@
 
 import pytest
 from msgspec.structs import replace
-from test_clock_sync import CLIENT, HOUR, MS, ClockPort, T, clock_of
-from test_cluster_time import FRESH, KEPT, STALE, asked, reply
 
 from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.clock_estimate import ClientClock
 from stretto.replication.clocks.clock_sync import INTERVAL_NS
 from stretto.replication.messages import GetTime, TimeReply
 from stretto.testing import RecordingPort
+from support.clocks import CLIENT, FRESH, HOUR, KEPT, MS, STALE, ClockPort, T, asked, clock_of, reply
 
 
 def test_a_client_uses_the_highest_reported_time():

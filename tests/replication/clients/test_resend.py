@@ -1,7 +1,6 @@
 """A client's retransmissions when a leader announces its view, an operator skips a request, a session is refused, or a query fails."""
 
 import pytest
-from test_session_client import MS, with_session
 
 from stretto.core.errors import SessionExpired
 from stretto.core.state_machine import SKIPPED
@@ -9,6 +8,7 @@ from stretto.protocols.adaptive.messages import SPECULATIVE, AdaptiveReply
 from stretto.protocols.nopaxos.messages import NoPaxosReply
 from stretto.protocols.speculative.messages import SpeculativeReply
 from stretto.replication.messages import ANNOUNCEMENT, Reply, ResultReply, TimeReply
+from support.callers import MS, with_session
 
 
 def answer(name, view, session, number=0, summary=b""):

@@ -9,7 +9,7 @@ import pytest
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
-from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Timeouts
+from stretto.core.config import ClusterConfig, Epoch, Limits
 from stretto.core.membership import Membership
 from stretto.core.protocol import BOOTSTRAP
 from stretto.core.state_machine import NullMachine
@@ -18,54 +18,14 @@ from stretto.protocols.adaptive.messages import COMMITTED, AdaptiveReply
 from stretto.protocols.nopaxos.sequencer import Sequencer
 from stretto.protocols.speculative.messages import SpeculativeReply
 from stretto.protocols.unreplicated.replica import Server
-from stretto.replication.clocks.clock_sync import INTERVAL_NS, ClusterClock
+from stretto.replication.clocks.clock_sync import INTERVAL_NS
 from stretto.replication.clocks.samples import Reading
 from stretto.replication.clocks.wall_clocks import ClockSamples
-from stretto.replication.group import Group
 from stretto.replication.messages import OPEN_SESSION, DatedRequest, Delay, GetTime, Request, TimeQuality, TimeReply
-from stretto.replication.part import Shared, ignore_event
-from stretto.replication.pending import PendingRequests
 from stretto.replication.rsm.sessions import session_name
-from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import RecordingPort
-
-CLIENT = 1 << 20
-HOUR = 3_600_000_000_000
-MS = 1_000_000
-T = 1_800_000_000_000_000_000
-"""The true time at which these tests begin."""
-CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7_000 + index) for index in range(3)), timeouts=Timeouts(max_clock_skew_ms=100))
-
-
-class ClockPort(RecordingPort):
-    """A port with a wall clock that is wrong by `error_ns`."""
-
-    error_ns = 0
-
-    @property
-    def wall_ns(self) -> int:
-        return T + self.now_ns + self.error_ns
-
-
-def clock_of(index: int = 0, error_ns: int = 0, n: int = 3, **settings: Any) -> tuple[ClockPort, ClusterClock]:
-    port = ClockPort(index, replicas=n)
-    port.error_ns = error_ns
-    config = msgspec.structs.replace(CONFIG, replicas=tuple(Member("127.0.0.1", 7_000 + index) for index in range(n)), **settings)
-    state = ReplicatedState(NullMachine(), 1, 1)
-    port.group = group = Group(port, config, index)
-    group.enter_view(sealed=False)
-    clock = ClusterClock(Shared(port, config, group, state, PendingRequests(0, ignore_event)))
-    clock.begin()
-    return port, clock
-
-
-def hear(clock: ClusterClock, port: ClockPort, *errors_ns: int) -> None:
-    """The other replicas answer; their clocks have these errors. A round trip takes 2 ms."""
-    sent_ns = port.now_ns
-    port.advance(2 * MS)
-    for peer, error_ns in zip(clock.group.peers, errors_ns, strict=False):
-        clock.on_time_reply(peer, TimeReply(sent_ns, T + sent_ns + MS + error_ns, 0, TimeQuality.STALE, view=clock.group.view))
+from support.clocks import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
 
 
 def test_the_time_is_the_median_and_of_two_the_lower() -> None:

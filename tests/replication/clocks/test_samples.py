@@ -1,11 +1,11 @@
 """Time readings under slow, late and duplicated replies."""
 
 import pytest
-from test_clock_sync import HOUR, MS, T
 
 from stretto.replication.clocks.clock_sync import INTERVAL_NS
 from stretto.replication.clocks.samples import Reading
 from stretto.replication.messages import TimeReply
+from support.clocks import HOUR, MS, T
 
 
 def errors_ms(trips_ms):

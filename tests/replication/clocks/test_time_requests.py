@@ -2,12 +2,11 @@
 
 import pytest
 from msgspec.structs import replace
-from test_clock_sync import CLIENT, HOUR, MS, T, clock_of
-from test_cluster_time import FRESH, KEPT, STALE, asked, reply, told
 
 from stretto.replication.clocks.clock_sync import INTERVAL_NS, ClusterClock
 from stretto.replication.clocks.samples import FRESH_NS
 from stretto.replication.messages import GetTime
+from support.clocks import CLIENT, FRESH, HOUR, KEPT, MS, STALE, T, asked, clock_of, reply, told
 
 
 def settled_follower():

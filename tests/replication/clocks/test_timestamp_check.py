@@ -2,14 +2,13 @@
 
 import pytest
 from msgspec.structs import replace
-from test_clock_sync import CLIENT, HOUR, MS, T, clock_of
-from test_cluster_time import FRESH, KEPT, STALE, commit, reply
 
 from stretto.core.config import Timeouts
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.clocks.samples import FRESH_NS
 from stretto.replication.clocks.timestamp_check import LEAD_NS
 from stretto.replication.messages import Request
+from support.clocks import CLIENT, FRESH, HOUR, KEPT, MS, STALE, T, clock_of, commit, reply
 
 
 def enter(clock, view):

@@ -13,7 +13,6 @@ from contextlib import contextmanager
 from unittest.mock import Mock
 
 import pytest
-from test_bad_datagrams import Hostile
 
 from hosting import Note, Recorder, local_config
 from stretto import catalog
@@ -26,6 +25,7 @@ from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 from stretto.security.channels import SecureChannels
 from stretto.security.keys import new_keyring, write_keys
 from stretto.security.layout import ALL, BY_STREAM
+from support.bad_datagrams import Hostile
 
 pytestmark = pytest.mark.skipif(Wire is PlainWire, reason="the C extension is not built")
 
