@@ -153,6 +153,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the service has a mutable attribute whose changes a restart loses; stretto status names it."
+      - alert: StrettoDifferentHashSeeds
+        expr: max by (job) (stretto_warning{kind="different_hash_seeds"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the replicas have different hash seeds; give all the same PYTHONHASHSEED, or none."
       - alert: StrettoNoMulticast
         expr: max by (job) (stretto_warning{kind="no_multicast"}) > 0
         for: 15s

@@ -39,6 +39,7 @@ import pytest
 import stretto
 from stretto.cli.main import run
 from stretto.lab.support import netns
+from stretto.runtime.host import node_metrics
 from stretto.runtime.net import ports
 from stretto.runtime.system.pid_file import PidFile
 
@@ -149,6 +150,7 @@ def _become(arguments: Sequence[str], environment: Mapping[str, str]) -> NoRetur
         tempfile.tempdir = None
         sys.path[:0] = [os.getcwd(), *_python_path(values)]
         random.seed()
+        node_metrics.HASH_PROBE = None  # a fork cannot adopt the cluster's hash seed, which its peers may have
         status = run(list(arguments))
         sys.stdout.flush()
     except BaseException:

@@ -69,10 +69,13 @@ def stretto() -> None:
     """Replicates a Python state machine at the speed of the data-centre network."""
 
 
-def run(arguments: list[str]) -> int:
-    """Run one command line and return its exit status. Errors of Stretto and of usage become one line on stderr."""
+def run(arguments: list[str], *, owns_process: bool = False) -> int:
+    """Run one command line and return its exit status. Errors of Stretto and of usage become one line on stderr.
+
+    `owns_process`: whether the process runs only this command, which may then execute it again. `click.pass_obj` gives it to a command.
+    """
     try:
-        status: Any = stretto.main(arguments, prog_name="stretto", standalone_mode=False)
+        status: Any = stretto.main(arguments, prog_name="stretto", standalone_mode=False, obj=owns_process)
     except click.UsageError as error:
         path = error.ctx.command_path if error.ctx is not None else "stretto"
         return _fail(f"{path}: {_reason(error)} (see {path} --help)", 2)
@@ -102,7 +105,7 @@ def main() -> None:
     detect_failed_starts()
     # A user's service is found in the directory where the command is run, as with `python -m`.
     sys.path.append(os.getcwd())
-    sys.exit(run(sys.argv[1:]))
+    sys.exit(run(sys.argv[1:], owns_process=True))
 
 
 def _reason(error: click.UsageError) -> str:

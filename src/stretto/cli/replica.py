@@ -22,8 +22,10 @@ from stretto.runtime.system.sighup import surviving_hangups
 @click.option("--repair", is_flag=True, help="If its data is damaged, move it aside, and recover from the other replicas.")
 @click.option("--restore", type=click.Path(path_type=Path), help="The backup to bootstrap a new cluster from; the same for all replicas.")
 @click.option("--log", "log", type=click.Path(path_type=Path), help="Append the log to this file.  [default: standard error]")
+@click.pass_obj
 @surviving_hangups()
 def command(
+    owns_process: bool,
     config_file: Path,
     index: int | None,
     at: HostPort | None,
@@ -38,14 +40,19 @@ def command(
     Use the same command line for every start. The replica restarts from its data, or, if it has none, recovers from a majority of
     the others. A new cluster waits for stretto begin, and a new machine waits until stretto member adds it.
     """
+    from stretto.core.config import load_config
+    from stretto.runtime.system.hash_seed import adopt_hash_seed
+
+    config = load_config(config_file)
+    if owns_process and config_file.is_file():  # a pipe cannot be read again
+        adopt_hash_seed(config.name)  # before the slow imports
+
     from stretto.catalog import protocol_for, service
     from stretto.cli.backup import backup_reader
     from stretto.cli.old_data import convert
-    from stretto.core.config import load_config
     from stretto.replication.recovery.stale_disk import OTHER_CLUSTER
     from stretto.runtime.server.replica import run_replica
 
-    config = load_config(config_file)
     if (index is None) is (at is None):
         raise click.UsageError("pass exactly one of --index and --at")
     if index is not None and not 0 <= index < config.n:

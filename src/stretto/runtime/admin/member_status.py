@@ -132,6 +132,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The replicas whose checkpoint differs from its own."""
     mutable_attributes: tuple[str, ...] = ()
     """The service's attributes whose changes a restart loses."""
+    hash_probe: int | None = None
+    """A number that is equal for equal hash seeds; None if its release does not report it."""
     age_s: float | None = None
     """The maximum staleness of an observer's state."""
     fetched_bytes: _Count | None = None

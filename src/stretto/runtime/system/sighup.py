@@ -10,11 +10,13 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+REOPEN_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+
 
 @contextmanager
 def surviving_hangups(reopen: Callable[[], object] = lambda: None) -> Iterator[None]:
     """Inside, SIGHUP only calls `reopen`, in a signal handler. So do SIGUSR1 and SIGUSR2, which scripts for other servers send."""
-    previous = {number: signal.signal(number, lambda *_: reopen()) for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)}
+    previous = {number: signal.signal(number, lambda *_: reopen()) for number in REOPEN_SIGNALS}
     try:
         yield
     finally:
