@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import shutil
 import signal
-import subprocess
 import time
 import tomllib
 from collections.abc import Iterator
@@ -23,7 +21,7 @@ import msgspec
 import pytest
 
 import stretto
-from forks import forked, outcome
+from forks import outcome
 from stretto.batteries import Counters
 from stretto.cli import member as member_command
 from stretto.cli.asking import load_present
@@ -38,8 +36,8 @@ from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.admin.status import deposed_leaders
 from stretto.runtime.local.cluster import loopback_config
-from stretto.runtime.net.ports import free_ports
 from stretto.storage.backup import read_header
+from support.machines import Machines
 from waiting import wait_for
 
 
@@ -133,85 +131,27 @@ def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch,
     assert deposed_leaders(parse(tomllib.loads(TABLES))) == former
 
 
-SILENCE = "no member (listed in .* )?(answers|replies)|no process waits at|does not respond|cannot reach a majority|no follower is ready"
-
-
-class Machines:
-    """Replicas on this machine, each at a port of its own. All have the file with which the cluster began."""
-
-    def __init__(self, folder: Path, count: int, durability: str, sealed: bool) -> None:
-        self.folder = folder
-        self.places = [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", count)]
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        keys = 'keys = "cluster.keys"\n' if sealed else ""
-        host, port = self.places[0].split(":")
-        text = f'name = "{folder}"\nservice = "stretto.batteries:Counters"\ndurability = "{durability}"\n{keys}\n'
-        text += "[timeouts]\nrequest_timeout_ms = 60000\n\n"  # on a busy machine a change may take long
-        text += f'[[replicas]]\nhost = "{host}"\nport = {port}\n'
-        if sealed:
-            self.run("keys", "new", "cluster.keys")
-        for name in ("cluster.toml", "first.toml"):
-            (folder / name).write_text(text)
-
-    def start(self, address: str, *more: str) -> None:
-        data = self.folder / address.replace(":", "-")
-        line = ["replica", "--config", "first.toml", "--at", address, "--data", str(data), "--log", f"{data}.log", *more]
-        self.processes[address] = forked(line, cwd=self.folder)
-
-    def end(self, *places: str) -> None:
-        for address in places:
-            self.processes[address].kill()
-            self.processes[address].wait()
-
-    def data(self, address: str) -> Path:
-        return self.folder / address.replace(":", "-")
-
-    def begin_alone(self, joining: int) -> None:
-        """The first machine is the cluster, and the next ones wait to become members."""
-        self.start(self.places[0], "--bootstrap")
-        for address in self.places[1 : 1 + joining]:
-            self.start(address)
-        wait_for(self.serving, "the first replica does not serve")
-        wait_for(lambda: len(self.joining()) == joining, "a process does not wait to become a member")
-
-    def outcome(self, *arguments: str) -> tuple[int, str, str]:
-        """Repeat a command while it refuses because a process has been silent for a second, as happens on a busy machine."""
-        deadline = time.monotonic() + 60
-        while True:
-            status, output, errors = outcome(arguments, self.folder)
-            if status != 1 or not re.search(SILENCE, errors) or time.monotonic() > deadline:
-                return status, output, errors
-
-    def run(self, *arguments: str) -> str:
-        status, output, errors = self.outcome(*arguments)
-        assert status == 0, (arguments, output, errors)
-        return output
-
-    def member(self, *arguments: str) -> None:
-        self.run("member", *arguments, "--config", "cluster.toml")
-
-    def move_leader(self, file: str) -> None:
-        """On a busy machine, the others may find the new leader too slow, and choose another one at once."""
-        _, output, errors = self.outcome("leader", "move", "--config", file)
-        assert "leads, in view" in output, errors
-
-    def serving(self) -> bool:
-        """Whether all members are in service."""
-        config = load_config(self.folder / "cluster.toml")
-        return all((metrics_or_none(config, index) or {}).get("status") == "normal" for index in range(config.n))
-
-    def joining(self) -> list[str]:
-        """Who waits to become a member."""
-        return json.loads(self.run("member", "list", "--config", "cluster.toml", "--json"))["joining"]  # type: ignore[no-any-return]
-
-
 @pytest.fixture
 def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machines]:
-    made = Machines(tmp_path, 5, *request.param)
-    yield made
-    for process in made.processes.values():
-        process.kill()
-        process.wait()
+    """Five machines, whose replicas keep the file with which the cluster began."""
+    with Machines(tmp_path, 5, replica_file="first.toml") as made:
+        made.configure(1, "stretto.batteries:Counters", *request.param)
+        yield made
+
+
+def begin_alone(machines: Machines, joining: int) -> None:
+    """The first machine is the cluster, and the next ones wait to become members."""
+    machines.start(machines.places[0], "--bootstrap")
+    for address in machines.places[1 : 1 + joining]:
+        machines.start(address)
+    wait_for(machines.serving, "the first replica does not serve")
+    wait_for(lambda: len(machines.joining()) == joining, "a process does not wait to become a member")
+
+
+def move_leader(machines: Machines, file: str) -> None:
+    """On a busy machine, the others may find the new leader too slow, and choose another one at once."""
+    _, output, errors = machines.outcome("leader", "move", "--config", file)
+    assert "leads, in view" in output, errors
 
 
 @contextmanager
@@ -250,7 +190,7 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
         wait_for(machines.serving, "a member does not serve")
         asking = ("status", "--config", "first.toml", "--json")  # it exits with 1 while a member is slow
         wait_for(lambda: len(json.loads(machines.outcome(*asking)[1])["replicas"]) == 3, "an old file is not enough")
-        machines.move_leader("first.toml")
+        move_leader(machines, "first.toml")
         machines.member("replace", first, fourth)
         assert machines.processes[first].wait(60) == 0
         machines.member("replace", second, fifth)
@@ -345,7 +285,7 @@ def test_machine_removed_from_a_previous_cluster_joins_the_same_epoch_number(mac
 @pytest.mark.parametrize("machines", [("disk", False), ("memory", True)], indirect=True)
 def test_machine_removed_from_a_previous_cluster_joins_though_its_known_members_are_gone(machines):
     left, second, third, restored, other = machines.places
-    machines.begin_alone(2)
+    begin_alone(machines, 2)
     machines.member("add", second, third)
     machines.member("remove", left, third)
     assert machines.processes[left].wait(60) == 0
@@ -369,7 +309,7 @@ def test_machine_removed_from_a_previous_cluster_joins_though_its_known_members_
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
 def test_an_observer_compacts_its_data_when_its_host_asks(machines):
     """The host asks when disk space is scarce, or as here, when a file is lost."""
-    machines.begin_alone(1)
+    begin_alone(machines, 1)
     machines.run("call", "add_to_counter", "calls", "1")
     data = machines.data(machines.places[1])
     for segment in data.glob("*.seg"):
@@ -399,7 +339,7 @@ def test_nobody_follows_one_member_into_the_cluster_from_before_a_restore(machin
     wait_for(machines.joining, "a process does not wait to become a member")
     machines.member("replace", left, former)
     machines.run("call", "add_to_counter", "calls", "100")
-    machines.move_leader("cluster.toml")  # so that its view is the highest
+    move_leader(machines, "cluster.toml")  # so that its view is the highest
     machines.end(first, old, former, left)
     shutil.copy(machines.folder / "cluster.toml", machines.folder / "former.toml")
     shutil.rmtree(machines.data(left))
@@ -520,7 +460,7 @@ def test_empty_member_follows_no_unknown_sender_while_a_peer_may_have_another_cl
 def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_have_changed(machines):
     *_, cloned = members = machines.places[:3]
     file, new = machines.folder / "first.toml", machines.places[3:]
-    machines.begin_alone(2)
+    begin_alone(machines, 2)
     machines.member("add", *members[1:])
     shutil.copy(machines.folder / "cluster.toml", file)
     config = load_config(file)
@@ -676,7 +616,7 @@ def test_replica_adopts_an_edited_address_despite_later_traffic_from_the_previou
     """With keys, the others follow a process that proves its address, and stay there when it exits."""
     *others, former, new = machines.places[:4]
     file = machines.folder / "cluster.toml"
-    machines.begin_alone(1)
+    begin_alone(machines, 1)
     machines.start(former, "--config", str(shutil.copy(file, machines.folder / "unedited.toml")))
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.member("add", others[1], former)
@@ -865,7 +805,7 @@ def test_a_removal_that_was_interrupted_is_finished_by_running_it_again(monkeypa
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
 def test_client_that_knows_later_members_ignores_a_stale_data_directory(machines):
     first, *new = machines.places[:3]
-    machines.begin_alone(2)
+    begin_alone(machines, 2)
     machines.end(first)
     shutil.copytree(machines.data(first), machines.folder / "copy")
     machines.start(first)
@@ -892,7 +832,7 @@ def test_client_that_knows_later_members_ignores_a_stale_data_directory(machines
 def test_all_machines_restart_before_the_new_members_learn_of_the_change(machines, monkeypatch, is_rewritten):
     _, *new = places = machines.places[:3]
     file = machines.folder / "cluster.toml"
-    machines.begin_alone(2)
+    begin_alone(machines, 2)
     machines.run("call", "add_to_counter", "calls", "7")
     monkeypatch.setattr(member_command, "_call_nothing", completes)
     monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
@@ -936,7 +876,7 @@ def test_file_keeps_previous_members_until_a_call_completes_among_the_new_ones(m
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
 def test_a_cluster_on_disk_takes_no_members_in_memory(machines):
     _, *new = machines.places[:3]
-    machines.begin_alone(1)
+    begin_alone(machines, 1)
     file = machines.folder / "first.toml"
     file.write_text(file.read_text().replace('"disk"', '"memory"'))
     machines.start(new[1])
@@ -950,7 +890,7 @@ def test_a_cluster_on_disk_takes_no_members_in_memory(machines):
 @pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
 def test_a_member_without_data_comes_back_with_a_file_that_names_no_other_member(machines):
     first, *others = machines.places
-    machines.begin_alone(4)
+    begin_alone(machines, 4)
     machines.member("add", *others[:2])
     machines.member("remove", *others[:2])
     shutil.copy(machines.folder / "cluster.toml", machines.folder / "first.toml")
@@ -1019,7 +959,7 @@ def test_file_of_a_previous_cluster_is_refused(monkeypatch, tmp_path, read, epoc
 @pytest.mark.parametrize("machines", [("memory", False), ("disk", True)], ids=["memory", "disk"], indirect=True)
 def test_a_member_that_has_missed_a_change_comes_back_with_the_present_file(machines):
     _, absent, *others = machines.places
-    machines.begin_alone(4)
+    begin_alone(machines, 4)
     machines.member("add", absent, others[0])
     machines.run("call", "add_to_counter", "calls", "7")
     machines.end(absent)
@@ -1036,7 +976,7 @@ def test_a_member_that_has_missed_a_change_comes_back_with_the_present_file(mach
 def test_the_first_members_leave_and_come_back_with_their_data(machines):
     """The others inherit their indices. In the end, all restart with the file with which the cluster began."""
     places = machines.places
-    machines.begin_alone(4)
+    begin_alone(machines, 4)
     machines.member("add", *places[1:])
     with counting(machines.folder / "cluster.toml") as counted:
         machines.member("remove", *places[:2])
@@ -1065,7 +1005,7 @@ def restores_seven(machines, address):
 @pytest.mark.thorough
 def test_an_observer_that_survives_all_members_is_rescued(machines):
     member, observer = machines.places[:2]
-    machines.begin_alone(1)
+    begin_alone(machines, 1)
     machines.run("call", "add_to_counter", "calls", "7")
     machines.run("backup", "make", "caught-up", "--from", observer)
     machines.end(member)
@@ -1077,7 +1017,7 @@ def test_an_observer_that_survives_all_members_is_rescued(machines):
 @pytest.mark.thorough
 def test_a_removed_member_that_still_runs_is_rescued(machines):
     staying, other, removed = machines.places[:3]
-    machines.begin_alone(2)
+    begin_alone(machines, 2)
     machines.member("add", other, removed)
     machines.run("call", "add_to_counter", "calls", "7")
     config = load_config(machines.folder / "cluster.toml")
@@ -1094,7 +1034,7 @@ def test_a_removed_member_that_still_runs_is_rescued(machines):
 @pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
 @pytest.mark.thorough
 def test_a_member_is_rescued_with_the_file_of_an_epoch_that_it_has_missed(machines):
-    machines.begin_alone(0)
+    begin_alone(machines, 0)
     machines.run("call", "add_to_counter", "calls", "7")
     file = machines.folder / "cluster.toml"
     cluster = load_config(file).cluster_digest().hex()

@@ -18,78 +18,39 @@ from unittest.mock import Mock
 import pytest
 
 import stretto
+from forks import outcome
 from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Counters, Records
 from stretto.catalog import protocol
 from stretto.client.observers import Observers
-from stretto.core.config import Timeouts, load_config
+from stretto.core.config import Timeouts
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
 from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.stale_reader import OnStaleReply
 from stretto.replication.messages import StaleReply
 from stretto.runtime.admin.discovery import present_members
-from stretto.runtime.admin.metrics import metrics_or_none
-from stretto.runtime.net.ports import free_ports
+from support.machines import Machines
 from waiting import wait_for
 
-COMMAND = [sys.executable, "-m", "stretto"]
-WITH_SERVICES = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
 
-
-class Machines:
-    """Three members and observers on this machine."""
-
-    def __init__(self, folder: Path, durability: str, sealed: bool) -> None:
-        self.folder = folder
-        self.ports = free_ports("127.0.0.1", 6)
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        keys = 'keys = "cluster.keys"\n' if sealed else ""
-        text = f'name = "{folder}"\nservice = "combined_services:Everything"\ndurability = "{durability}"\n{keys}\n'
-        text += "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {port}\n' for port in self.ports[:3])
-        self.file = folder / "cluster.toml"
-        if sealed:
-            self.run("keys", "new", "cluster.keys")
-        self.file.write_text(text)
-        self.config = load_config(self.file)
-
-    def place(self, number: int) -> str:
-        return f"127.0.0.1:{self.ports[number]}"
-
-    def run(self, *arguments: str, status: int = 0) -> str:
-        done = subprocess.run(
-            [*COMMAND, *arguments], cwd=self.folder, env=WITH_SERVICES, capture_output=True, text=True, timeout=60, check=False
-        )
-        assert done.returncode == status, (arguments, done.stdout, done.stderr)
-        return done.stdout
-
-    def start(self, number: int, *more: str) -> None:
-        line = [*COMMAND, "replica", "--at", self.place(number), "--data", str(number), "--log", f"{number}.log", *more]
-        self.processes[number] = subprocess.Popen(line, cwd=self.folder, env=WITH_SERVICES)
-
-    def end(self, number: int) -> None:
-        self.processes[number].kill()
-        self.processes[number].wait()
-
-    def observes(self, number: int) -> bool:
-        """Whether the process is an observer that knows how old its state is."""
-        own = self.config.observed_at(("127.0.0.1", self.ports[number]))
-        return bool((metrics_or_none(own, 0) or {}).get("in_service"))
+def start_observer(machines: Machines, number: int) -> None:
+    """Start an observer, and wait until it knows how old its state is."""
+    address = machines.places[number]
+    machines.start(address)
+    wait_for(lambda: machines.metrics(address).get("in_service"), "the observer has no state")
 
 
 @pytest.fixture(params=[pytest.param(("memory", False), marks=pytest.mark.thorough), ("disk", True)])
-def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machines]:
-    made = Machines(tmp_path, *request.param)
-    for number in range(3):
-        made.start(number, "--bootstrap")
-    made.start(3)
-    try:
-        wait_for(lambda: made.observes(3), "the observer has no state")
+def machines(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machines]:
+    """Three members, an observer, and two spare machines."""
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    with Machines(tmp_path, 6) as made:
+        made.configure(3, "combined_services:Everything", *request.param)
+        for address in made.places[:3]:
+            made.start(address, "--bootstrap")
+        start_observer(made, 3)
         yield made
-    finally:
-        for process in made.processes.values():
-            process.kill()
-            process.wait()
 
 
 @pytest.mark.thorough
@@ -107,24 +68,24 @@ def test_observer_serves_reads_through_cluster_changes_and_failures(machines: Ma
         with pytest.raises(stretto.NotPermitted):
             cluster.stale().call(Counters.add_to_counter, "calls", 1)
         assert cluster.stale(max_age_s=60).call(Counters.read_counter, "calls").value == 9
-        with cluster.subscribe(observer=machines.place(3)) as events:
+        with cluster.subscribe(observer=machines.places[3]) as events:
             for key in "abc":
                 cluster.call(Records.write_record, key, b"")
             topics = [next(events).topic for _ in "abc"]
         assert [topic[-1] for topic in topics] == [*"abc"]
-        machines.end(0)
+        machines.end(machines.places[0])
         count_to(10)
-        machines.run("backup", "make", "saved", "--from", machines.place(3))
+        machines.run("backup", "make", "saved", "--from", machines.places[3])
         assert "position" in machines.run("backup", "verify", "saved")
-        machines.start(4)
-        wait_for(lambda: machines.observes(4), "the other observer has no state")
-        observers = json.loads(machines.run("status", "--json", status=1))["observers"]
-        assert {observer["address"]: observer["role"] for observer in observers} == dict.fromkeys(map(machines.place, (3, 4)), "observer")
-        machines.run("member", "replace", machines.place(0), machines.place(3))  # what was an observer is a member now
+        start_observer(machines, 4)
+        status, output, _ = outcome(("status", "--json"), machines.folder)
+        assert status == 1
+        observers = json.loads(output)["observers"]
+        assert {observer["address"]: observer["role"] for observer in observers} == dict.fromkeys(machines.places[3:5], "observer")
+        machines.run("member", "replace", machines.places[0], machines.places[3])  # what was an observer is a member now
         count_to(11)
-        machines.start(5)
-        wait_for(lambda: machines.observes(5), "the third observer has no state")
-        machines.end(4)
+        start_observer(machines, 5)
+        machines.end(machines.places[4])
         count_to(12)
 
 
@@ -135,12 +96,11 @@ def test_stale_read_matches_the_clients_cluster_tag(machines):
         assert cluster.stale(max_age_s=0).call(Counters.read_counter, "calls").value == 1
         cluster_id = cluster.life
         for number in range(4):
-            machines.end(number)
-            shutil.rmtree(machines.folder / str(number))
+            machines.end(machines.places[number])
+            shutil.rmtree(machines.data(machines.places[number]))
         for number in range(3):
-            machines.start(number, "--bootstrap")
-        machines.start(3)
-        wait_for(lambda: machines.observes(3), "the observer has no state")
+            machines.start(machines.places[number], "--bootstrap")
+        start_observer(machines, 3)
         with pytest.raises(stretto.ClusterReset):
             cluster.stale().call(Counters.read_counter, "calls")
         assert cluster.life != cluster_id
@@ -249,7 +209,7 @@ def test_close_during_observer_lookup_leaks_no_socket() -> None:
 
 @pytest.mark.thorough
 def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
-    machines.end(3)
+    machines.end(machines.places[3])
     with stretto.connect(machines.file, request_timeout_ms=2_000) as cluster:
         wait_for(lambda: not present_members(machines.config)[1], "the members do not forget the observer")
         with pytest.raises(stretto.ClusterUnavailable, match="no observer"):
