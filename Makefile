@@ -11,23 +11,36 @@ SCRIPTS := setup.py docs/conf.py docs/reference.py $(wildcard .ci/*.py)
 COVERING := $(wildcard $(addprefix tests/,core services replication protocols scenarios/test_*.py storage))
 # These simulate the longest times, and run much faster without tracing.
 COVERING := $(filter-out tests/scenarios/test_time% tests/scenarios/test_versions.py,$(COVERING))
-# Options for `make test` that select every test that `make coverage` does not run.
-AFTER_COVERAGE := --thorough $(addprefix --only-thorough-in=,$(COVERING))
-WORKERS ?= $(shell expr 2 '*' $$(nproc))
-# How many of the workers run tests with real processes (tests/scheduling.py).
-PROCESS_WORKERS ?= $(shell expr 3 '*' $(WORKERS) / 4)
-# The longest time of one test, in seconds: a test that hangs fails with the stacks of its threads.
-PYTEST := -m pytest -n $(WORKERS) --process-workers $(PROCESS_WORKERS) --dist loadgroup --timeout 600
+C_SOURCES := $(wildcard setup.py src/stretto/*/*.[ch] src/stretto/*/*/*.[ch])
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+WORKERS ?= $(shell nproc)
+# Tests with real processes often wait, so they get more workers than there are cores.
+PROCESS_WORKERS ?= $(shell expr 2 '*' $(WORKERS))
+# One worker runs all tests of an xdist_group, which share something, such as a cluster. A test that hangs fails with the stacks of its threads.
+PYTEST := -m pytest --dist loadgroup --max-worker-restart 0 --timeout 600
+QUICK := not thorough and (smoke or not processes)
+RELEASE := release and thorough
 
-.PHONY: demo test lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
+.PHONY: demo test test-thorough test-processes test-release release-check lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
 
-demo: setup
+demo: $(BIN)/stretto
 	$(BIN)/stretto demo
 
-# Many tests wait for processes, so there are more workers than processors. One worker runs all tests of an xdist_group, which share something,
-# such as a cluster. OPTIONS=--thorough runs the slow ones too, as .ci/run does.
+# These four targets run each test once; CONTRIBUTING.md describes the marks.
 test: setup
-	$(BIN)/python $(PYTEST) $(OPTIONS)
+	$(BIN)/python $(PYTEST) -n $(WORKERS) $(OPTIONS)
+
+test-thorough: setup
+	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m 'thorough and not processes and not release' $(OPTIONS)
+
+test-processes: setup
+	$(BIN)/python $(PYTEST) -n $(PROCESS_WORKERS) --thorough -m 'processes and not ($(QUICK)) and not ($(RELEASE))' $(OPTIONS)
+
+test-release: setup
+	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m '$(RELEASE)' $(OPTIONS)
+
+release-check:
+	.ci/run coverage test-release
 
 lint: setup
 	$(BIN)/ruff check $(CODE) $(SCRIPTS)
@@ -39,14 +52,14 @@ lint: setup
 # Looks for bytes on which a replica with keys fails, for that many seconds, guided by coverage. The corpus stays in build/corpus.
 SECONDS ?= 600
 fuzz-bytes: setup
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris
+	$(INSTALL) atheris
 	mkdir -p build/corpus
 	$(BIN)/python tests/security/fuzz_bytes.py build/corpus -max_total_time=$(SECONDS) -max_len=4096 -timeout=20 -print_final_stats=1
 
 # Looks for requests on which the HTTP gateway of examples/shop fails, for SECONDS.
 SEED ?= 1
 fuzz-http: setup
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt schemathesis==4.32.5
+	$(INSTALL) schemathesis==4.32.5
 	$(BIN)/python tests/gateway/fuzz_http.py $(SECONDS) $(SEED)
 
 docs: setup
@@ -54,7 +67,7 @@ docs: setup
 
 coverage: setup
 	$(BIN)/coverage erase
-	$(BIN)/coverage run $(PYTEST) $(COVERING)
+	$(BIN)/coverage run $(PYTEST) -n $(WORKERS) $(COVERING)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 
@@ -64,10 +77,16 @@ dist-check: setup
 
 setup: $(STAMP)
 
-$(STAMP): pyproject.toml constraints.txt $(wildcard setup.py src/stretto/*/*.[ch] src/stretto/*/*/*.[ch])
+$(BIN)/pip:
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Stretto needs Python 3.11 or later; this is " + sys.version.split()[0] + ". Name another one: make PYTHON=python3.12 ...")'
-	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt --editable '.[dev]'
+	$(PYTHON) -m venv $(VENV)
+
+# Stretto without extras and tools.
+$(BIN)/stretto: pyproject.toml $(C_SOURCES) | $(BIN)/pip
+	$(INSTALL) --editable .
+
+$(STAMP): pyproject.toml constraints.txt $(C_SOURCES) | $(BIN)/pip
+	$(INSTALL) --editable '.[dev]'
 	touch $(STAMP)
 
 clean:

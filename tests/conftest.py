@@ -16,12 +16,13 @@ import pytest
 from hypothesis import settings
 
 import forks
-from scheduling import Scheduling
 
 if TYPE_CHECKING:
     from hosting import Processes
     from stretto.core.config import ClusterConfig
     from stretto.lab.torture.namespaces import Network
+
+pytest.register_assert_rewrite("support")
 
 # How long an example takes says nothing on a machine that others use too.
 settings.register_profile("stretto", deadline=None, print_blob=True)
@@ -137,20 +138,13 @@ def pytest_runtest_teardown(item):
                 Path(place, "ballast").unlink(missing_ok=True)
 
 
-@pytest.hookimpl(optionalhook=True)  # a sweep of mutants runs these tests without xdist
-def pytest_xdist_make_scheduler(config, log):
-    return Scheduling(config, log) if config.getoption("dist") == "loadgroup" else None
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
         help="write the files that tests compare with (transcripts, tables of the gate), do not compare them",
     )
-    parser.addoption("--thorough", action="store_true", help="run the tests with the mark `thorough` too")
-    parser.addoption("--only-thorough-in", action="append", default=[], metavar="PATH", help="deselect the other tests in this path")
-    parser.addoption("--process-workers", type=int, help="how many workers run tests with real processes; default: all")
+    parser.addoption("--thorough", action="store_true", help="also run the tests with the marks `thorough` and `processes`")
     parser.addoption("--megabytes", type=int, help="how large the state is, in tests that measure with a large one")
     parser.addoption("--minutes", type=int, default=1, help="how long to watch, in tests that show whether something grows")
 
@@ -166,15 +160,31 @@ def pytest_collection():
         gc.enable()
 
 
+PROCESS_FIXTURES = {"machines", "network", "processes", "start_python", "start_stretto", "testbed"}
+
+
+def _add_implied_marks(items: list[pytest.Item]) -> None:
+    sampled = set()
+    for item in items:
+        if PROCESS_FIXTURES.intersection(item.fixturenames):
+            item.add_marker("processes")
+        if "testbed" in item.fixturenames:  # real switches take seconds to start
+            item.add_marker("thorough")
+        if item.get_closest_marker("sampled") and not item.get_closest_marker("thorough"):
+            if item.function in sampled:
+                item.add_marker("thorough")
+            sampled.add(item.function)
+
+
+def _is_quick(item: pytest.Item) -> bool:
+    marks = {mark.name for mark in item.iter_markers()}
+    return "thorough" not in marks and ("processes" not in marks or "smoke" in marks)
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path.name != "test_whole_life.py")  # the longest test first, or all would wait for it at the end
-    for item in items:
-        if "testbed" in item.fixturenames:  # real switches take seconds to start
-            item.add_marker(pytest.mark.thorough)
-    only_thorough = tuple(f"{Path(path).resolve()}/" for path in config.getoption("--only-thorough-in"))
-
-    def is_selected(item: pytest.Item) -> bool:
-        return config.getoption("--thorough") if item.get_closest_marker("thorough") else not f"{item.path}/".startswith(only_thorough)
-
-    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    items[:] = filter(is_selected, items)
+    _add_implied_marks(items)
+    if not config.getoption("--thorough"):
+        config.hook.pytest_deselected(items=[item for item in items if not _is_quick(item)])
+        items[:] = filter(_is_quick, items)

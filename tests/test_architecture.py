@@ -205,6 +205,7 @@ def test_the_pure_packages_are_pure() -> None:
     assert [problem for module in read for problem in problems(module)] == []
 
 
+@pytest.mark.thorough
 def test_no_import_cycle_passes_through_the_init_of_a_package() -> None:
     """import-linter finds cycles between siblings, but none between a package and its own modules."""
     graph = grimp.build_graph("stretto", cache_dir=None)
@@ -279,6 +280,7 @@ def test_checker_accepts_allowed_code(name: str, source: str) -> None:
     assert problems(Module(name, source)) == []
 
 
+@pytest.mark.processes
 def test_importing_the_contract_loads_no_host() -> None:
     """The pure packages stay usable where there is no event loop, and commands stay quick to start."""
     program = (

@@ -21,6 +21,7 @@ ROOT = Path(__file__).parent.parent
 DEPLOY = ROOT / "deploy"
 
 
+@pytest.mark.processes
 def test_systemd_has_no_complaint(tmp_path: Path) -> None:
     analyze = shutil.which("systemd-analyze")
     if analyze is None:

@@ -50,6 +50,7 @@ def test_every_setting_has_a_meaning_and_its_default():
     assert all(f"| {relation} |" in page for relation in RELATIONS)
 
 
+@pytest.mark.thorough
 def test_commands_and_metrics_are_listed():
     assert "### stretto member add\n\n```text\nUsage: stretto member add" in generated("reference/commands.md")
     assert "\n## stretto fuzz\n" in generated("reference/commands.md")
@@ -80,6 +81,7 @@ SOURCES = sorted(path for folder in ("src", "examples") for path in (ROOT / fold
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").glob("*.md")])
 
 
+@pytest.mark.thorough
 def test_files_and_tests_that_are_named_exist() -> None:
     """In documents, docstrings and comments: paths from the repository's root or the package, and names of tests."""
     tests = {test for path in (ROOT / "tests").rglob("*.py") for test in re.findall(r"\bdef (test_\w+)|$", path.read_text("utf-8"))}

@@ -94,6 +94,7 @@ def old_redis(tmp_path):
             server.kill()
 
 
+@pytest.mark.processes
 def test_readme_and_front_page(reader):
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     example = readme[readme.index("```python") :]
@@ -101,6 +102,7 @@ def test_readme_and_front_page(reader):
     assert blocks(page("index")) == blocks(example)[:1]
 
 
+@pytest.mark.processes
 def test_client_reference(reader, capsys):
     reader.run("stretto cluster init")
     reader.run("stretto cluster up")

@@ -36,6 +36,7 @@ from stretto.batteries.locks import HeldLock
 from stretto.testing import check_service, local
 
 
+@pytest.mark.smoke
 def test_a_lock_is_held_by_one_at_a_time_while_the_leader_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -341,6 +342,7 @@ def test_the_services_are_deterministic_and_undo_what_they_do(service: type[Serv
     check_service(service, arguments=arguments, max_examples=25)
 
 
+@pytest.mark.processes
 def test_a_worker_learns_that_its_job_was_lost(cluster):
     """It stood still for longer than its lease, or lasted for longer than it may."""
     cluster.call(Queues.put_job, "mail", b"slow")

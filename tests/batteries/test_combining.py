@@ -185,6 +185,7 @@ def test_an_operator_of_one_part_that_hides_that_of_another_gives_a_warning():
 Both = stretto.combine(Counters, Locks)
 
 
+@pytest.mark.processes
 def test_the_check_of_a_service_finds_a_combined_one_in_another_process():
     with OtherProcess(Both) as other:
         assert other.execute([]) == ([], newest(Both).snapshot())

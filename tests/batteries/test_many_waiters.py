@@ -9,6 +9,8 @@ from combined_clusters import config_of
 from stretto.batteries import Queues, hold_async, take_async
 from stretto.lab.bench.waiters import measure
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture
 def run(processes, monkeypatch):

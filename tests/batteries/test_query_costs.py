@@ -23,6 +23,7 @@ def spy_on_ranges(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return lengths
 
 
+@pytest.mark.thorough
 def test_count_jobs_reads_no_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     queues = local(Queues)
     for number in range(1_500):

@@ -17,6 +17,7 @@ from stretto.batteries import Records, changes_of, waiting, watch, watch_async
 from stretto.batteries.queues import topic_of
 
 
+@pytest.mark.processes
 def test_watch_ends_when_the_cluster_is_closed(cluster: stretto.Cluster) -> None:
     seen = watch(cluster, Records.present_record, "a")
     assert next(seen) is None

@@ -89,6 +89,7 @@ def test_kv_commands(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("get", "--json", "\udcff\0")[2] == "stretto: bytes that are not UTF-8 are shown as \\xNN; --hex shows them exactly\n"
 
 
+@pytest.mark.processes
 def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
     def call(*arguments):
         return run(["call", "--config", str(running / "cluster.toml"), *arguments]), capsys.readouterr().out
@@ -189,6 +190,7 @@ def test_a_single_replica_is_not_told_to_restart_for_another_durability(tmp_path
     assert "make a backup" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 def test_kv_commands_report_errors(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("put", "word", "x")[0] == 0
     status, _, error = kv("incr", "word")
@@ -199,6 +201,7 @@ def test_kv_commands_report_errors(kv: Callable[..., tuple[int, str, str]]) -> N
     assert kv("get", "--hex", "xyz")[0] == 2
 
 
+@pytest.mark.processes
 def test_up_twice_and_status(running: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = [(running / f"replica-{index}.pid").read_text() for index in range(3)]
     assert run(["cluster", "up", str(running)]) == 0
@@ -293,6 +296,8 @@ def test_changed_durability_is_reported_and_loses_nothing(directory: Path, capsy
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
+@pytest.mark.processes
+@pytest.mark.smoke
 def test_data_on_disk_survives_a_restart_of_all_replicas(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
     store(directory, capsys, "put", "a", "1")
@@ -532,6 +537,7 @@ def test_ctrl_c_stops_only_replicas_that_do_not_serve_yet(
     assert [pid_file.pid() for pid_file in cluster.pid_files] == [before[0], None, before[2]]
 
 
+@pytest.mark.processes
 def test_suspended_replica_shows_as_silent_and_down_stops_it(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.runtime.local.cluster.STOP_SECONDS", 0.2)
     cluster = LocalCluster.create(directory, loopback_config(1, "unreplicated", "stretto.core.state_machine:NullMachine"))
@@ -617,6 +623,7 @@ def test_init_overwrites_nothing(directory: Path) -> None:
     (directory / "cluster.toml").unlink()
 
 
+@pytest.mark.processes
 def test_a_configuration_that_is_lost_while_its_replicas_run_is_not_replaced(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
     kept = cluster.file.rename(directory / "kept")
@@ -648,6 +655,7 @@ def test_kv_refuses_another_service(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert "is not a key-value store" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 def test_the_nearest_configuration_is_found(running: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     below = running / "below" / "that"
     below.mkdir(parents=True)
@@ -657,6 +665,7 @@ def test_the_nearest_configuration_is_found(running: Path, monkeypatch: pytest.M
     assert capsys.readouterr().out == "yes\n"
 
 
+@pytest.mark.processes
 def test_sigterm_stops_a_replica_cleanly(directory: Path) -> None:
     cluster = LocalCluster.create(directory, loopback_config(1, "unreplicated", "stretto.core.state_machine:NullMachine"))
     cluster.start()
@@ -667,6 +676,7 @@ def test_sigterm_stops_a_replica_cleanly(directory: Path) -> None:
     assert "SIGTERM" in cluster.logs[0].read_text().splitlines()[-1]
 
 
+@pytest.mark.processes
 def test_down_stops_a_replica_that_the_configuration_no_longer_lists(directory: Path) -> None:
     service = "stretto.core.state_machine:NullMachine"
     cluster = LocalCluster.create(directory, loopback_config(3, "speculative", service))

@@ -45,6 +45,7 @@ def without(packages: tuple[str, ...], directory: Path, *commands: str) -> dict[
     return {command: tuple(end) for command, end in zip(commands, json.loads(done.stdout), strict=True)}
 
 
+@pytest.mark.processes
 def test_clusters_and_plain_simulations_need_neither(tmp_path: Path) -> None:
     groups = ("replica", "sequencer", "kv", "log", "verify", "explore", "torture", "fuzz", "mutants")
     experiments = ("bench", "calibrate", "compare", "demo", "reproduce", "testbed")

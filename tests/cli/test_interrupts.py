@@ -29,6 +29,7 @@ def work():
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("work", "said"), [(_PLAIN, ["Ctrl-C is ignored"]), (_IN_A_LOOP, ["Ctrl-C is ignored", "cancelled"])])
 def test_sigterm_interrupts_where_ctrl_c_is_ignored(work: str, said: list[str]) -> None:
     program = f"""

@@ -22,6 +22,7 @@ def test_every_listed_command_exists() -> None:
         assert command.help, f"stretto {name} has no help"
 
 
+@pytest.mark.processes
 def test_help_imports_no_command() -> None:
     program = (
         "import sys; from stretto.cli.main import run; status = run(['--help'])\n"
@@ -32,6 +33,7 @@ def test_help_imports_no_command() -> None:
     assert "cluster" in result.stdout
 
 
+@pytest.mark.processes
 def test_runs_with_python_m() -> None:
     result = subprocess.run([sys.executable, "-m", "stretto", "--version"], capture_output=True, text=True, check=True)
     assert result.stdout.startswith("stretto 0.")

@@ -54,6 +54,7 @@ def sell(folder):
     return int(output)
 
 
+@pytest.mark.processes
 def test_info_records_reach_the_log_and_a_faulty_one_fails_no_call(config, tmp_path):
     assert sell(tmp_path) == 1
     lines = {line["event"]: line for line in map(json.loads, (tmp_path / "log").read_text().splitlines())}

@@ -13,6 +13,7 @@ from stretto.runtime.local.cluster import LocalCluster
 from stretto.transactions import GroupReset, Store
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("arguments", [["north"], ["=file"], ["north=a", "north=b"], ["north=a", "south=a"]])
 def test_the_command_wants_each_group_once_with_its_file(arguments, tmp_path):
     status, _, errors = outcome(("store", "repair", *arguments), tmp_path)

@@ -15,6 +15,8 @@ from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
 from support.configurations import CALM
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture
 def config(processes):

@@ -156,6 +156,7 @@ def test_a_started_call_happens_unless_cancel_succeeds_and_its_callback_cannot_w
     assert all("start, or another thread" in str(error) for error in seen)
 
 
+@pytest.mark.processes
 def test_finalizer_cannot_call_during_interpreter_shutdown() -> None:
     """The call could never complete: the network thread stops before such objects are finalized."""
     program = """

@@ -16,7 +16,7 @@ from stretto.batteries import Locks, NoJob, NotLocked, Queues, hold, hold_async,
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Interest
 from stretto.testing import EmbeddedCluster
 
-pytestmark = pytest.mark.xdist_group("connection contract")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("connection contract")]
 
 TIMEOUT_S = 60
 

@@ -41,6 +41,7 @@ class Tokens(stretto.Service):
         return uuid.uuid4().hex
 
 
+@pytest.mark.processes
 @pytest.mark.own_python
 def test_needs_neither_linux_nor_sockets():
     subprocess.run([sys.executable, "-c", WITHOUT_LINUX], check=True, env={**os.environ, "STRETTO_PURE": "1"})
@@ -152,6 +153,7 @@ def test_operation_cannot_call_its_own_cluster():
     assert cluster.call(Accounts.balance, "Ada") == 0
 
 
+@pytest.mark.processes
 def test_forked_child_is_refused():
     cluster = stretto.connect(Bank)
     if (child := os.fork()) == 0:

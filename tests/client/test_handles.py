@@ -50,6 +50,7 @@ def wait_until_freed(before):
     wait_for(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)), "descriptors and threads are freed")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("calls_before", [0, 5])
 def test_the_threads_of_a_child_share_a_connection_of_their_own(config, calls_before):
     def child():
@@ -70,6 +71,7 @@ def test_the_threads_of_a_child_share_a_connection_of_their_own(config, calls_be
         assert store.increment(b"n") == calls_before + 10
 
 
+@pytest.mark.processes
 def test_a_closed_handle_does_not_reconnect(config):
     def is_refused():
         with pytest.raises(stretto.ClusterClosed, match="it was closed"):
@@ -89,6 +91,7 @@ def test_a_child_that_cannot_read_the_key_file_uses_the_keys_of_its_parent(proce
         assert cluster.call(KeyValueStore.increment, b"n") == 2
 
 
+@pytest.mark.processes
 def test_a_subscription_stays_with_the_parent(config):
     def child():
         with pytest.raises(stretto.ClusterClosed, match="subscribe again in the child"):
@@ -103,6 +106,7 @@ def test_a_subscription_stays_with_the_parent(config):
         assert events.wait(60) is not None
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("error", [None, ValueError()], ids=["normally", "by an exception"])
 def test_a_child_that_leaves_its_parents_blocks_ends_no_lease(config, error):
     def child():
@@ -136,6 +140,7 @@ def test_a_child_commits_its_own_transactions_but_not_its_parents(processes):
         assert store.run(lambda values: (values["parent"], values["child"])) == ("committed", "not committed")
 
 
+@pytest.mark.processes
 def test_a_dropped_handle_closes_after_its_calls_and_subscriptions(config):
     before = resources()
     events = stretto.connect(config).subscribe()
@@ -148,6 +153,7 @@ def test_a_dropped_handle_closes_after_its_calls_and_subscriptions(config):
     wait_until_freed(before)
 
 
+@pytest.mark.processes
 def test_a_dropped_async_handle_closes_after_its_subscriptions(config):
     async def main():
         before = resources()
@@ -171,6 +177,7 @@ class Owner:
         self.on_collected(self.cluster)
 
 
+@pytest.mark.processes
 def test_a_handle_stays_open_for_the_finalizer_of_its_owner(config):
     before, clusters = resources(), []
     Owner(stretto.connect(config), clusters.append)
@@ -181,6 +188,7 @@ def test_a_handle_stays_open_for_the_finalizer_of_its_owner(config):
     wait_until_freed(before)
 
 
+@pytest.mark.processes
 def test_an_async_handle_stays_open_for_the_finalizer_of_its_owner(config):
     async def main():
         clusters = []
@@ -194,6 +202,7 @@ def test_an_async_handle_stays_open_for_the_finalizer_of_its_owner(config):
     asyncio.run(main())
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("size", [1, pytest.param(30_000, marks=pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"))])
 def test_an_async_handle_serves_one_loop_after_another_and_keeps_only_the_last(config, run, size):
@@ -210,6 +219,7 @@ def test_an_async_handle_serves_one_loop_after_another_and_keeps_only_the_last(c
     wait_until_freed(before)
 
 
+@pytest.mark.processes
 def test_an_async_handle_serves_the_loops_of_threads_and_children(config):
     cluster = stretto.connect_async(config)
     ids = AsyncIds(cluster, "orders", block=2)

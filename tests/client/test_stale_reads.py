@@ -234,6 +234,7 @@ def test_stale_reads_respect_the_client_timeout(monkeypatch: pytest.MonkeyPatch)
         cluster.stale().call(KeyValueStore.get, b"key")
 
 
+@pytest.mark.processes
 def test_stale_read_completes_in_a_thread_that_outlives_the_main_one() -> None:
     """Executors take no work any more then."""
     program = """if True:

@@ -41,6 +41,7 @@ def defined() -> set[type[Exception]]:
     return found
 
 
+@pytest.mark.thorough
 def test_documented_tree_matches_the_exception_hierarchy() -> None:
     assert sorted(drawn()) == sorted((error.__name__, base.__name__) for error in defined() for base in error.__bases__)
 

@@ -66,6 +66,7 @@ def messages_or_reason(frame: bytes) -> str | None:
 VALID = framing(512).pack([Request(1, 2, "three", b"four"), Entries(5, [Request(6, 7, "", b"")], {8: 9})])[0][0]
 
 
+@pytest.mark.thorough
 @given(st.lists(messages, max_size=30), st.integers(1, 5))
 def test_packed_messages_round_trip_in_order_and_within_the_limits(sent: list[Message], max_messages: int) -> None:
     datagrams, oversize = framing().pack(sent, max_messages)
@@ -90,6 +91,7 @@ def test_packed_messages_round_trip_in_order_and_within_the_limits(sent: list[Me
     assert large == [message for index, message in enumerate(expected) if message not in expected[:index]]
 
 
+@pytest.mark.thorough
 @given(st.lists(st.builds(Fetch, numbers, numbers), min_size=2, max_size=60))
 def test_no_datagram_is_sent_that_fits_into_the_one_before(sent: list[Message]) -> None:
     datagrams, _ = framing().pack(sent)
@@ -113,18 +115,21 @@ def test_a_message_that_exactly_fits_is_a_datagram() -> None:
     assert [len(part) for part in framing().pack([Fetch(1, 2), over, Fetch(1, 2)])] == [1, 1]
 
 
+@pytest.mark.thorough
 @settings(max_examples=500)
 @given(st.binary(max_size=200))
 def test_junk_is_refused(junk: bytes) -> None:
     assert refusal(junk)
 
 
+@pytest.mark.thorough
 @settings(max_examples=500)
 @given(st.binary(max_size=200))
 def test_a_right_header_with_any_body_gives_messages_or_is_refused(body: bytes) -> None:
     assert messages_or_reason(VALID[:20] + body) in (None, "cannot be decoded", "not a message of this protocol")
 
 
+@pytest.mark.thorough
 @settings(max_examples=500)
 @given(st.data())
 def test_a_valid_frame_that_was_changed_gives_messages_or_is_refused(data: st.DataObject) -> None:

@@ -20,7 +20,7 @@ from stretto.client.http import wire
 from stretto.runtime.net.ports import free_ports
 from waiting import wait_for
 
-pytestmark = pytest.mark.xdist_group("http gateway")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http gateway")]
 
 
 @pytest.fixture(scope="module")
@@ -52,6 +52,7 @@ def read_position(response):
     return field[4:-1]
 
 
+@pytest.mark.smoke
 def test_call_takes_and_returns_json(gateway):
     item = {"name": "tea", "picture": "AP8="}
     assert gateway.call("order", {"item": item}) == (200, {"result": item})

@@ -90,6 +90,7 @@ def test_plain_paths_are_shortest() -> None:
     assert sorted((host, len(path)) for host, path in walked.arrivals) == [("p0t0h1", 1), ("p0t1h0", 3), ("p1t0h0", 5)]
 
 
+@pytest.mark.thorough
 def test_serialised_paths_share_one_root_and_topology_aware_ones_use_several() -> None:
     topology = datacentre()
     group = place(topology, 40, 5, 1)
@@ -100,6 +101,7 @@ def test_serialised_paths_share_one_root_and_topology_aware_ones_use_several() -
     assert len(anchors) == 7
 
 
+@pytest.mark.thorough
 def test_racks_of_a_pod_share_a_path_from_one_root() -> None:
     topology = datacentre()
     group = Group("239.0.0.1", tuple(f"p2t{rack}h0" for rack in range(8)), ("p5t0h0", "p5t0h1"))
@@ -215,6 +217,7 @@ def test_a_difference_turns_the_old_table_into_the_new_one(design: Design) -> No
         assert verify(topology, controller.rules, controller.groups.values(), design, controller.failed, controller.cut).violations == []
 
 
+@pytest.mark.thorough
 def test_a_dead_root_moves_its_groups_and_no_others() -> None:
     topology = datacentre()
     controller = Controller(topology, Design("serialised"))

@@ -35,6 +35,7 @@ def lines(*arguments: str) -> list[dict[str, Any]]:
 SMALL = ("--topology", "testbed", "--senders", "2", "--receivers", "3")
 
 
+@pytest.mark.thorough
 def test_show_lists_every_path(tmp_path: Path) -> None:
     topology, group = lines("show", *SMALL, "--design", "serialised")
     assert topology["switches"] == 12
@@ -97,6 +98,7 @@ def test_reorder_rows(tmp_path: Path) -> None:
     assert "overtaken" in invoke("reorder", *SMALL, "--load", "0", "--messages", "50", "--workers", "1", "--seeds", "2").stdout
 
 
+@pytest.mark.processes
 def test_results_do_not_depend_on_the_number_of_workers() -> None:
     runs = list(settings(Setting("testbed", messages=100), ["serialised"], [0.2], 2))
     one, two = list(sweep(runs, 1)), list(sweep(runs, 2))

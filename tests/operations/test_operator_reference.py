@@ -3,6 +3,7 @@
 import ast
 import re
 
+import pytest
 from manual_machines import ROOT, commands, section
 
 from stretto.runtime.admin.health import KINDS
@@ -24,6 +25,7 @@ def string_literals(path):
     return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings}
 
 
+@pytest.mark.thorough
 def test_quoted_messages_and_log_events_are_in_the_source():
     modules = [path for package in ("core", "replication", "runtime", "storage") for path in (PACKAGE / package).rglob("*.py")]
     strings = set().union(*map(string_literals, modules))

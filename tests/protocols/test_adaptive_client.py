@@ -85,6 +85,7 @@ ENDS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", list(ENDS))
 def test_the_outcome_is_independent_of_reply_order(name: str) -> None:
     n, replies, done = ENDS[name]
@@ -102,6 +103,7 @@ def test_an_older_reply_that_was_overtaken_does_not_replace_one_that_is_the_lead
     assert is_done(5, [*replies, (2, 0, LEADERS, SPECULATIVE), (3, 0, LEADERS, SPECULATIVE)])
 
 
+@pytest.mark.thorough
 def test_a_replica_that_has_appended_the_request_again_replies_with_its_present_log() -> None:
     """It has taken over the leader's entry before the request, which is still its own."""
     again = [(0, 0, LEADERS, SPECULATIVE), *((i, 0, log, SPECULATIVE) for i in (1, 2) for log in (OTHER, LEADERS))]

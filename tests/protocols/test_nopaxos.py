@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import combinations
 from typing import cast
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -46,6 +47,7 @@ def test_only_logs_of_the_latest_view_count() -> None:
     assert merge({0: vote([A, NO_OP, C, D], last_normal_view=0), 1: vote([A, B])}) == [A, B]
 
 
+@pytest.mark.thorough
 @settings(max_examples=200, deadline=None)
 @given(st.data())
 def test_accepted_results_survive_any_choice_of_logs(data: st.DataObject) -> None:

@@ -73,6 +73,7 @@ CONDITIONS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_share_is_within_five_points_of_the_clients_count(took_one_round_trip, condition, replicas):

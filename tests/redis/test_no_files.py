@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import sys
 from stretto.redis.store import RedisStore
@@ -18,6 +20,7 @@ for machine in machines:
 """
 
 
+@pytest.mark.processes
 def test_a_script_opens_no_file():
     lines = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120, check=True).stdout.splitlines()
     assert len(lines) == 2, lines

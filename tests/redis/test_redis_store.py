@@ -142,6 +142,7 @@ def test_expired_keys_are_gone_at_once_and_their_memory_a_few_at_a_time() -> Non
     assert [redis.store.tick() for _ in range(4)] == [MAX_EXPIRED, MAX_EXPIRED, 10, 0]
 
 
+@pytest.mark.thorough
 def test_a_scan_gives_each_key_once_that_is_there_all_the_time() -> None:
     redis, random = Local(), Random(3)
     kept = {b"kept%d" % number for number in range(500)}
@@ -161,6 +162,7 @@ def test_a_scan_gives_each_key_once_that_is_there_all_the_time() -> None:
     assert sorted(key for key in found if key in kept) == sorted(kept)
 
 
+@pytest.mark.thorough
 def test_a_watched_key_that_changes_stops_a_transaction() -> None:
     """Whatever a command changes of a key, the mark of the key shows it."""
     redis, drawing = newest(RedisStore), Drawing(Random(5))
@@ -217,6 +219,7 @@ def test_transactions_and_watched_keys() -> None:
     assert redis.store.transact(0, 2, [(0, b"b", version)], increments).reply == b"*-1\r\n"
 
 
+@pytest.mark.thorough
 def test_marks_are_bounded_in_number_and_time() -> None:
     redis = Local()
     [first] = redis.store.mark(0, [b"first"])
@@ -273,6 +276,7 @@ def test_a_query_leaves_many_elements_to_the_log(command: str) -> None:
         assert machine.query(reading) == (result if is_answered else None)
 
 
+@pytest.mark.thorough
 def test_too_large_a_reply_is_refused() -> None:
     """The client would wait for it in vain, and ask again."""
     redis = Local()
@@ -322,6 +326,7 @@ def test_keys_that_come_back_by_undo_still_expire() -> None:
     assert machine.execute(encode_call("tick"), 9 * second, 1)[0] == b"\x01"
 
 
+@pytest.mark.thorough
 def test_the_state_is_read_in_chunks_while_it_changes() -> None:
     """What a replica reads for a checkpoint is as it was when that began, and another one that gets it goes on alike."""
     machine, drawing = newest(RedisStore), Drawing(Random(9))

@@ -118,6 +118,7 @@ def test_next_gives_the_value_false():
     assert [reply_of(version, script) for version in (3, 2)] == [b"$5\r\nfalse\r\n", b"$3\r\nnil\r\n"]
 
 
+@pytest.mark.thorough
 def test_no_handler_hides_that_the_kept_state_is_full():
     """How full it is differs between replicas."""
     script = b"""

@@ -28,6 +28,7 @@ def test_every_majority_has_merge_support_from_every_superquorum(n: int) -> None
 answers = st.one_of(st.none(), st.sampled_from("abc"))
 
 
+@pytest.mark.thorough
 @given(st.integers(1, 7), st.data())
 def test_tally_equals_a_naive_one(voters: int, data: st.DataObject) -> None:
     needed = data.draw(st.integers(voters // 2 + 1, voters))

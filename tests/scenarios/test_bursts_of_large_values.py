@@ -55,6 +55,7 @@ class Burst:
         assert set(self.results) == {b""}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["adaptive", pytest.param("multipaxos-batched", marks=pytest.mark.thorough)])
 def test_each_value_is_sent_to_each_follower_about_once(name):
     burst = Burst(name, 25)
@@ -65,6 +66,7 @@ def test_each_value_is_sent_to_each_follower_about_once(name):
     assert burst.world.machines[0].node.view == view
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("megabytes_a_second", [10, pytest.param(25, marks=pytest.mark.thorough)])
 def test_a_view_change_during_the_burst_ends(megabytes_a_second):
     burst = Burst("adaptive", megabytes_a_second)

@@ -157,6 +157,7 @@ def test_a_replica_without_a_disk_persists_nothing(name: str) -> None:
     assert [port.records for port in stage.ports.values()] == [[]] * len(stage.ports)
 
 
+@pytest.mark.thorough
 def test_records_stay_few() -> None:
     stage, replicas, client = stage_of(3, checkpoint_operations=10)
     for number in range(60):
@@ -187,6 +188,7 @@ def test_a_replica_that_lost_its_disk_recovers_from_the_others() -> None:
     assert restart(stage, 2).group.in_service
 
 
+@pytest.mark.thorough
 def test_a_replica_that_crashes_while_it_recovers_begins_again() -> None:
     stage, (r0, *_), client = stage_of(3, checkpoint_operations=10)
     for number in range(25):

@@ -53,6 +53,7 @@ def test_a_follower_without_free_space_does_not_hide_from_a_previous_leader_that
     assert stage.replicas[0].view > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 def test_compactions_at_any_moment_lose_nothing(protocol):
     """No checkpoint is due in so short a run, and each replica is asked at other positions."""

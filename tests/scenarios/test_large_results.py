@@ -218,6 +218,7 @@ def test_a_patient_call_ends_soon_if_most_replicas_have_dropped_its_result(silen
     assert [type(end) for end in ended] == outcomes
 
 
+@pytest.mark.thorough
 def test_results_are_kept_within_a_number_of_bytes() -> None:
     cluster = Cluster(max_result_bytes=20_000_000)
     cluster.stage.run(2_000 * MS)
@@ -239,6 +240,7 @@ def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkey
     assert all(replica.metrics()["large_result_bytes"] <= 20_200 for replica in cluster.replicas)
 
 
+@pytest.mark.thorough
 def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkeypatch):
     monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 160_000)
     monkeypatch.setattr("stretto.replication.clients.result_fetch._WINDOW_BYTES", 20_000)

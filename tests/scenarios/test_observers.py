@@ -141,6 +141,7 @@ class ObservedWalk(Walk):
             assert position < log.start or log.hash_at(position) == summary, "an observer had what was not committed"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("plan", PLANS[:3], ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
 def test_observer_reads_are_committed_and_as_fresh_as_reported(name: str, plan: Sequence[Sequence[int]]) -> None:
@@ -261,6 +262,7 @@ def test_an_observer_refuses_a_result_that_is_too_large_as_members_do() -> None:
         observed.read(0)
 
 
+@pytest.mark.thorough
 def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     """It fetches a checkpoint in chunks of a few bytes."""
     observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
@@ -495,6 +497,7 @@ def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for
     assert [value for _, reply in observed.own.take_sent() for _, made in reply.events for _, _, value in made] == [b"\x04"]
 
 
+@pytest.mark.thorough
 def test_an_observer_that_is_cut_off_stops_saying_that_there_are_no_new_events():
     observed = Observed()
     observed.add(1)

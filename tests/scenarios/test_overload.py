@@ -54,6 +54,7 @@ def test_more_callers_than_a_cluster_can_carry_do_not_make_it_slower(name: str) 
     assert completed_a_second(name, 300) >= 0.8 * completed_a_second(name, 20)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", [name if name == "adaptive" else pytest.param(name, marks=pytest.mark.thorough) for name in PROTOCOLS])
 def test_goodput_holds_under_open_loop_overload(name: str) -> None:
     result = measure(name, 4, clients=30, seconds=3, timeout_ms=1_000, execute_ns=4_000_000)

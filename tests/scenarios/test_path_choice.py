@@ -63,6 +63,7 @@ def test_repaired_requests_add_up_only_within_a_window(distance, is_slow):
     assert monitor.needs_slow_path(500 + distance) == is_slow
 
 
+@pytest.mark.thorough
 def test_fast_path_is_tried_again_after_a_number_of_requests(monkeypatch):
     monkeypatch.setattr(reordering, "SLOW_REQUESTS", 200)
     stage, clients, leader = cluster()
@@ -74,6 +75,7 @@ def test_fast_path_is_tried_again_after_a_number_of_requests(monkeypatch):
         assert not leader.slow_path.active
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rounds", [[], [[0]] * 3, [[0, 0, 0]], [[0], [1]]], ids=["idle", "one caller", "one client", "no overlap"])
 def test_slow_path_ends_within_a_second_after_the_load_falls(rounds):
     stage, clients, leader = cluster()

@@ -300,6 +300,7 @@ def test_a_client_that_could_open_no_session_opens_one_later() -> None:
     assert CODEC.decode("add", cast(bytes, stage.results[handle])) == 1
 
 
+@pytest.mark.thorough
 def test_a_reader_keeps_its_session() -> None:
     cluster = Cluster("adaptive")
     before = cluster.last[0]

@@ -69,6 +69,7 @@ def unheard_change(epochs: Epochs) -> tuple[Membership, Replica]:
     return membership, r1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize(("before", "after"), [([0, 1, 2], [0, 1, 3]), ([0], [0, 1, 2]), ([0, 1, 2], [0, 1, 2, 3, 4])])
 def test_the_members_change(name: str, before: list[int], after: list[int]) -> None:
@@ -539,6 +540,7 @@ def test_a_change_that_was_given_up_is_another_one_than_the_next() -> None:
     assert first != second
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
 @pytest.mark.parametrize("calls", [1, 2, 5, 6, 7, 8, 20])
 def test_a_stale_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name, calls):

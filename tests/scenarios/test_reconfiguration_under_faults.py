@@ -13,6 +13,7 @@ from kinds import all_if_thorough
 from support.reconfiguration_walks import PLANS, WALKS, Walk
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("plan", PLANS, ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative"], "adaptive"))
 @pytest.mark.parametrize("durable", [False, True], ids=["memory", "disk"])

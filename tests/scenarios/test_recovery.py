@@ -92,6 +92,7 @@ def test_a_replica_with_lost_state_answers_nothing_before_it_has_recovered() -> 
     assert r2.group.in_service
 
 
+@pytest.mark.thorough
 def test_f_replicas_lose_their_state_at_once_repeatedly() -> None:
     stage, _ = stage_of(5)
     (client,) = open_sessions(stage, 1)

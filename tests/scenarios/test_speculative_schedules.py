@@ -93,6 +93,7 @@ def test_start_view_does_not_grow() -> None:
     assert r2.state.log.last == r1.view_change.start_last
 
 
+@pytest.mark.thorough
 def test_superseded_operation() -> None:
     """The client's call timed out with the request at only one follower, and its next request is committed: the old one must not follow
     it."""
@@ -114,6 +115,7 @@ def test_superseded_operation() -> None:
     assert replicas[4].transfer.repairs == 1
 
 
+@pytest.mark.thorough
 def test_repair_under_load() -> None:
     """One replica loses one packet while 32 sessions keep the cluster busy. It repairs its log once, without a view change."""
     stage, replicas = stage_of(5)

@@ -30,6 +30,7 @@ def test_clocks_that_are_set_move_the_time_by_a_twentieth(name, step_s):
     assert cluster.replicas[-1].node.metrics()["time_ahead_s"] == about(-step_s + 0.45 * step_s / HOUR_S)
 
 
+@pytest.mark.thorough
 def test_the_time_reaches_the_clocks_while_clients_call():
     """Their timestamps are a little ahead of a time that is slowed down, and must not pull it back up."""
     cluster = Cluster(ahead_s=1)
@@ -163,6 +164,7 @@ def test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns(
     assert cluster.ahead_s() == about(behind_s + 0.15)
 
 
+@pytest.mark.thorough
 def test_a_time_that_only_the_leader_has_stamps_no_call(monkeypatch):
     """The next leader need not hear of that time, and would jump to the witness's."""
     cluster = Cluster(durability="disk")
@@ -229,6 +231,7 @@ def test_calls_go_on_at_once_when_all_machines_of_a_quiescent_cluster_have_slept
     assert cluster.world.now_ns - woke_ns < SECOND / 4
 
 
+@pytest.mark.thorough
 def test_a_quiescent_cluster_reports_the_time_whenever_it_is_asked():
     cluster = Cluster("adaptive")
     cluster.call()
@@ -262,6 +265,7 @@ def test_without_a_majority_nothing_is_stamped_and_the_error_says_that_replicas_
     assert str(error).endswith("the operation was not sent")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["multipaxos", "adaptive"])
 @pytest.mark.parametrize("paused", [0, 1, 2])
 @pytest.mark.parametrize("paused_s", [0, 20])
@@ -373,6 +377,7 @@ def test_a_client_that_ran_before_all_replicas_went_on_from_the_log_ends_no_leas
     assert cluster.gain_s(holder=1, rival=0) < 0.3
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("step_s", [HOUR_S, -HOUR_S])
 def test_steering_drops_no_request(step_s):
     cluster = Cluster("adaptive")
@@ -435,6 +440,7 @@ def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
     assert set(upgraded_s()) == {21}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS[:-1], "adaptive"))
 @pytest.mark.parametrize(("paused", "down"), list(permutations(range(3), 2)))
 @pytest.mark.parametrize("together_s", [0, 2])

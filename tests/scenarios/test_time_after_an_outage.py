@@ -83,6 +83,7 @@ class WatchedCluster(Cluster):
             assert SHARE * told_s - true_s <= slowest_s + MARGIN_S
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", all_if_thorough(range(100), 32))
 @pytest.mark.release
 def test_the_time_neither_jumps_nor_goes_back_while_partitions_follow_an_outage(seed):
@@ -217,6 +218,7 @@ def test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set(seed)
     cluster.check_told()
 
 
+@pytest.mark.thorough
 def test_a_leader_does_not_keep_its_origin_after_another_has_led(monkeypatch):
     """Replica 2 has drifted ahead, and nobody gets its time. Replica 1 has only the first era of replica 0, which is before that of 2."""
     cluster, hear, links = WatchedCluster(n=5, timeouts=NO_SUSPICION), Timekeeper.hear, set()

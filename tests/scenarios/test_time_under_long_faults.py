@@ -68,6 +68,7 @@ class BusyCluster(Cluster):
 CASES = product(["leader", "follower", "client"], ["out", "in", "both"], [0.9, 4], ["back", "ahead", "back in steps"])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back")))
 @pytest.mark.release
 def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks):
@@ -89,6 +90,7 @@ def test_a_follower_with_slow_requests_does_not_count_a_pause_of_the_leaders_mac
     cluster.check_leases()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("follower", "step_s"), all_if_thorough(product(["away", "slow"], [0, -HOUR_S]), ("away", 0)))
 def test_short_pauses_of_the_leaders_machine_do_not_add_up(follower, step_s):
     cluster, random = BusyCluster(timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=2_000)), Random(0)
@@ -109,6 +111,7 @@ def some_fault(cluster, random):
     return cluster.links.delayed(replica, others, random.choice(["out", "in", "both", "both"]), CUT)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", all_if_thorough(range(30), 0))
 @pytest.mark.release
 def test_the_time_does_not_jump_under_random_faults_that_overlap(seed):
@@ -130,6 +133,7 @@ def test_the_time_does_not_jump_under_random_faults_that_overlap(seed):
     cluster.check_leases()
 
 
+@pytest.mark.thorough
 def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
     cluster = BusyCluster(ahead_s=60)
     with cluster.links.delayed(cluster.replicas[2], cluster.replicas[:2], "both", CUT):
@@ -139,6 +143,7 @@ def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
     assert reports == [pytest.approx({"0": 0, "1": 0}, abs=1)] * 2 + [{}]
 
 
+@pytest.mark.thorough
 def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatch):
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
     deafen(monkeypatch, cluster.replicas[1:], 0)
@@ -148,6 +153,7 @@ def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatc
     cluster.check_leases()
 
 
+@pytest.mark.thorough
 def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_ones_follower(monkeypatch):
     """The previous leader believes that it hears from a majority: a replica that says that it is busy names no view."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
@@ -209,6 +215,7 @@ def test_leases_end_on_time_although_the_leader_fails_again_and_again(fault):
     assert cluster.ahead_s() == pytest.approx(0, abs=0.1)
 
 
+@pytest.mark.thorough
 def test_time_lost_in_leader_changes_does_not_come_back(monkeypatch):
     """The follower gets the time over a slow link. Then the leader restarts, and takes that time back over a quick one."""
     cluster = BusyCluster(durability="disk", timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=20_000))

@@ -15,6 +15,7 @@ from stretto.replication.replica import Replica
 from stretto.testing.stage import InFlight, Stage
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "fastpaxos"])
 def test_a_replica_that_only_clients_reach_does_not_grow_without_end(name: str) -> None:
     stage = Stage(protocol(name), 5, NullMachine, limits=Limits(sync_operations=10))
@@ -41,6 +42,7 @@ def test_a_replica_that_only_clients_reach_does_not_grow_without_end(name: str) 
     assert len({replica.state.log.last_hash for replica in replicas}) == 1
 
 
+@pytest.mark.thorough
 def test_large_requests_have_a_lower_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.admission._UNCOMMITTED_BYTES", 10_000)
     stage = Stage(protocol("adaptive"), 5, NullMachine)

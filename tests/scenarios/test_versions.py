@@ -161,6 +161,7 @@ class Cluster:
         return [replica.state.configuration.version for replica in self.replicas]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 @pytest.mark.parametrize("durable", [False, True])
 def test_a_version_becomes_active_when_the_last_replica_has_its_code(name: str, durable: bool) -> None:
@@ -182,6 +183,7 @@ def test_a_version_becomes_active_when_the_last_replica_has_its_code(name: str, 
     assert cluster.versions() == [2, 2, 2]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 @pytest.mark.parametrize("at_once", [False, True])
 def test_code_may_forget_what_the_last_version_has_dropped(name: str, at_once: bool) -> None:
@@ -274,6 +276,7 @@ def first_count(stage, ms):
     return CODEC.decode("count", stage.results[handle])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 @pytest.mark.parametrize("dead", range(3))
 def test_a_new_cluster_has_the_newest_version_although_a_member_dies_at_once(name, dead):
@@ -370,6 +373,7 @@ def test_code_that_differs_in_the_next_version_stops_as_soon_as_that_is_active()
     assert cluster.call("add", 1) == 1
 
 
+@pytest.mark.thorough
 def test_code_older_than_the_active_version_stops() -> None:
     for durable, checkpoint in ((True, 20_000), (False, 20_000), (True, 2), (False, 2)):
         cluster = Cluster("adaptive", Second, durable=durable, limits=Limits(checkpoint_operations=checkpoint))
@@ -700,6 +704,7 @@ def test_a_leader_changes_no_configuration_before_it_has_entered_its_view():
     assert leader.view == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 def test_a_replica_that_fetches_the_state_after_an_upgrade_keeps_no_older_checkpoint(name):
     """The next release may lack containers that the older one has, and could not start."""
@@ -738,6 +743,7 @@ def test_an_upgrade_is_stored_by_a_later_checkpoint_if_its_own_was_not_read(monk
     assert cluster.replicas[0].state.machine.service.total.value == 101
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 @pytest.mark.parametrize("calls", [0, 1])
 @pytest.mark.parametrize("index", [0, 2])

@@ -35,7 +35,7 @@ from stretto.runtime.net.mmsg import Datagram, send_many
 from stretto.security.keys import Keyring, client_key, new_keyring, revoked, rotated, write_keys
 from waiting import wait_for
 
-pytestmark = pytest.mark.xdist_group("attacks")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("attacks")]
 
 DATAGRAMS = int(os.environ.get("STRETTO_BAD_DATAGRAMS", "20000"))
 FLAT_BYTES = 8 << 20

@@ -78,6 +78,7 @@ def test_retired_opener_refuses_all_frames(sealing, opening):
     assert opened(opener, sealing(KEY, START, 0).seal(b"frame")) == "sealed frame that was changed"
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("kind", dict(BOTH))
 def test_forked_child_cannot_encrypt_with_its_parents_keys(kind):
     """It would use the same numbers, and so the same nonces."""

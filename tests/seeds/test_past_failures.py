@@ -17,6 +17,7 @@ from stretto.lab.fuzzing.corpus import Entry, load
 FAILURES = load(Path(__file__).parent)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "failure",
     all_if_thorough(FAILURES, *(failure for failure in FAILURES if failure.spec.replicas < 7 and failure.spec.operations < 100)),

@@ -100,11 +100,13 @@ def check_against(twin: Any, plain: Callable[[Any], Any], container: Container, 
         assert container.state() == state
 
 
+@pytest.mark.thorough
 @given(MAP_STEPS)
 def test_map_is_a_dict_that_undoes_itself(steps: list[Step]) -> None:
     check_against({}, lambda twin: sorted(twin.items()), Map[bytes, int](), steps)
 
 
+@pytest.mark.thorough
 @given(MAP_STEPS)
 def test_sorted_map_is_a_dict_that_undoes_itself(steps: list[Step]) -> None:
     container = SortedMap[bytes, int]()
@@ -112,11 +114,13 @@ def test_sorted_map_is_a_dict_that_undoes_itself(steps: list[Step]) -> None:
     assert container.keys() == list(container._items) == []
 
 
+@pytest.mark.thorough
 @given(LIST_STEPS)
 def test_list_is_a_list_that_undoes_itself(steps: list[Step]) -> None:
     check_against([], list, List[int](), steps)
 
 
+@pytest.mark.thorough
 @given(SET_STEPS)
 def test_sorted_set_is_a_set_that_undoes_itself(steps: list[Step]) -> None:
     check_against(set(), sorted, SortedSet[bytes](), steps)
@@ -130,6 +134,7 @@ def test_cell_undoes_itself() -> None:
     assert cell.value == 3
 
 
+@pytest.mark.thorough
 @given(st.dictionaries(SHORT, st.integers(0, 9)), SHORT, SHORT, st.integers(0, 5), st.booleans())
 def test_sorted_map_reads_in_order(content: dict[bytes, int], start: bytes, stop: bytes, limit: int, reverse: bool) -> None:
     container, _ = attached(SortedMap[bytes, int]())

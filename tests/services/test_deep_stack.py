@@ -127,6 +127,7 @@ def test_infinite_recursion_fails_and_changes_nothing() -> None:
     assert CODEC.decode("recurse", machine.execute(raw("recurse", 10), 1, 2)[0]) == 10
 
 
+@pytest.mark.thorough
 def test_deep_stored_value_survives_snapshot_and_restore() -> None:
     """At the deepest tree that an operation may store, whatever nests it: the search finds it by halving."""
     machine = ServiceMachine(Trees)

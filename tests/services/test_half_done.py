@@ -81,6 +81,7 @@ def is_stopped(change, container, steps):
     return False
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("change", [grow, shrink, grow_and_clear])
 @pytest.mark.parametrize("kind", [Map[int, int], SortedMap[int, int], SortedSet[int]], ids=["Map", "SortedMap", "SortedSet"])
 def test_a_change_is_undone_wherever_it_stops(kind, change):
@@ -97,6 +98,7 @@ def test_a_change_is_undone_wherever_it_stops(kind, change):
     assert steps >= len(KEYS)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("change", "clean_up", "keys"), [(grow, shrink, NEW_KEYS), (shrink, grow, KEYS)])
 @pytest.mark.parametrize("kind", [SortedMap[int, int], SortedSet[int]], ids=["SortedMap", "SortedSet"])
 def test_a_finally_may_go_on_with_a_half_changed_container(kind, change, clean_up, keys):

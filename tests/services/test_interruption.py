@@ -43,6 +43,7 @@ def machine() -> Iterator[ServiceMachine]:
         gc.enable()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["compute", "wait", "match", "store", "persist", "persist_otherwise"])
 def test_every_endless_operation_can_be_interrupted_and_changes_nothing(machine: ServiceMachine, method: str) -> None:
     before = machine.snapshot()

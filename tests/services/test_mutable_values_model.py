@@ -186,6 +186,7 @@ class Run:
         self.checkpoint()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 24))])
 def test_containers_match_the_model(seed, monkeypatch, request):
     print(f"replay: pytest --thorough '{request.node.nodeid}'")

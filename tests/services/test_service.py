@@ -306,6 +306,7 @@ def test_a_query_that_needs_the_time_goes_through_the_log_and_is_no_mistake():
 NEARLY_CALLS = st.lists(st.sampled_from(["enter", "person", "Ada", b"x", 3, None, ["Ada"], {"name": "Ada"}])).map(msgspec.msgpack.encode)
 
 
+@pytest.mark.thorough
 @given(st.binary() | NEARLY_CALLS)
 def test_bytes_of_any_kind_get_a_reply(junk: bytes) -> None:
     machine = ServiceMachine(Registry)

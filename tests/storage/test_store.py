@@ -132,6 +132,7 @@ def test_a_large_checkpoint() -> None:
     assert numbers(opened(files)) == list(range(2_500))
 
 
+@pytest.mark.thorough
 def test_a_crash_at_any_call_loses_nothing_that_was_synced() -> None:
     """Crashes at each changing call in turn, with several states that a power failure could leave."""
     random = Random(7)

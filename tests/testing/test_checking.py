@@ -288,6 +288,7 @@ except ImportError as error:
 """
 
 
+@pytest.mark.processes
 def test_without_hypothesis_all_else_works() -> None:
     done = subprocess.run([sys.executable, "-c", WITHOUT_HYPOTHESIS], capture_output=True, text=True, check=False)
     assert done.stderr == ""
@@ -305,6 +306,7 @@ class Tree(msgspec.Struct):
     leaves: tuple["Tree", ...] = ()  # noqa: UP037
 
 
+@pytest.mark.sampled
 @settings(suppress_health_check=list(HealthCheck), max_examples=10)
 @given(st.data())
 @pytest.mark.parametrize(

@@ -137,6 +137,7 @@ def test_state_in_an_ordinary_object_is_named_and_left_as_it_is():
     assert (Bank.calls, Bank.shared.balance) == ([100], 100)
 
 
+@pytest.mark.thorough
 def test_the_check_allocates_no_more_for_a_large_state():
     def peak_bytes(size):
         shop = shop_that(lambda shop: (shop.map.__setitem__(1, 1), shop.sorted.__setitem__(1, 1), shop.list.__setitem__(1, 1)))

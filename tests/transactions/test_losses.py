@@ -178,6 +178,7 @@ def walk(seed):
     world.check()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 300), marks=pytest.mark.thorough)], ids=["some", "many"])
 def test_no_acknowledged_write_is_lost_unless_a_repair_says_so(seeds):
     for seed in seeds:

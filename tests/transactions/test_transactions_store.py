@@ -34,6 +34,7 @@ def total(accounts: Transaction) -> int:
     return sum(accounts[name] for name in NAMES)
 
 
+@pytest.mark.processes
 def test_a_transaction_reads_and_writes_as_a_mapping(groups: Groups) -> None:
     with Store(groups) as store:
         assert {group for _, group in store.places().ranges} == set(groups)
@@ -48,6 +49,7 @@ def test_a_transaction_reads_and_writes_as_a_mapping(groups: Groups) -> None:
                 items["b"]
 
 
+@pytest.mark.processes
 def test_a_block_that_raises_writes_nothing(groups: Groups) -> None:
     with Store(groups) as store:
         with pytest.raises(ZeroDivisionError), store.transaction() as items:
@@ -56,6 +58,7 @@ def test_a_block_that_raises_writes_nothing(groups: Groups) -> None:
             assert "a" not in items
 
 
+@pytest.mark.processes
 def test_concurrent_write_causes_a_conflict(groups: Groups) -> None:
     with Store(groups) as store, Store(groups) as other:
 
@@ -129,6 +132,7 @@ def test_many_at_once_in_asyncio(configurations: dict[str, ClusterConfig]) -> No
     asyncio.run(run())
 
 
+@pytest.mark.processes
 def test_invalid_writes_are_refused(groups: Groups) -> None:
     with Store(groups) as store:
         with store.transaction() as items:
@@ -145,6 +149,7 @@ def test_invalid_writes_are_refused(groups: Groups) -> None:
         pass
 
 
+@pytest.mark.processes
 def test_groups_that_are_wrong_or_gone(groups: Groups, configurations: dict[str, ClusterConfig]) -> None:
     with pytest.raises(ConfigurationError, match="no groups"):
         Store({})

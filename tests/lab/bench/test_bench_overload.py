@@ -81,6 +81,7 @@ def test_bad_options_are_refused(capsys, words, error):
     assert error in capsys.readouterr().err
 
 
+@pytest.mark.processes
 def test_a_failed_part_does_not_lose_the_others(capsys, monkeypatch):
     def fail(settings, progress):
         raise StrettoError("replica 1 has died")

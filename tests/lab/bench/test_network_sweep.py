@@ -22,6 +22,7 @@ def test_local_workers_and_dask_agree() -> None:
     assert repr(alone) == repr(two) == repr(on_dask)
 
 
+@pytest.mark.thorough
 def test_unreachable_scheduler_is_reported() -> None:
     pytest.importorskip("distributed")
     with pytest.raises(StrettoError, match="cannot reach a Dask scheduler"):

@@ -39,12 +39,14 @@ def test_sequential_calls_are_charged_the_configured_costs() -> None:
     assert 0.1 < figures["utilisation"]["leader"] < 0.3
 
 
+@pytest.mark.thorough
 def test_figures_are_determined_by_the_seed() -> None:
     spec = spec_of(links=Links())
     assert measured(spec) == measured(spec)
     assert measured(spec) != measured(msgspec.structs.replace(spec, seed=1))
 
 
+@pytest.mark.thorough
 def test_checks_change_nothing_that_is_measured() -> None:
     assert measured(spec_of(), checks=True) == measured(spec_of())
 
@@ -65,6 +67,7 @@ def test_the_warm_up_is_left_out() -> None:
     assert received[1] < 1.02, "the rest asks for the time"
 
 
+@pytest.mark.thorough
 def test_lost_messages_lower_throughput() -> None:
     lossy = msgspec.structs.replace(EXACT, loss=0.05)
     assert measured(spec_of(links=lossy))["throughput_ops_s"] < measured(spec_of())["throughput_ops_s"] / 2
@@ -83,6 +86,7 @@ def test_sweep_stops_after_passing_peak_throughput() -> None:
     assert [figures["throughput_ops_s"] for figures in seen] == [10, 20, 35, 35.5, 40, 40.1, 39]
 
 
+@pytest.mark.thorough
 def test_sessions_saturate_the_leader() -> None:
     figures = list(saturate(lambda sessions: measured(spec_of(sessions=sessions, operations=200)), 16))
     assert figures[-1]["utilisation"]["leader"] > 0.8

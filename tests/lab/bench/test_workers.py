@@ -14,12 +14,14 @@ def squared(number: int) -> int:
     return number * number
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("workers", [1, 2])
 def test_results_come_in_order_or_with_their_positions(workers: int) -> None:
     assert list(work_off(squared, range(20), workers)) == [number * number for number in range(20)]
     assert sorted(work_off_in_any_order(squared, range(20), workers)) == [(number, number * number) for number in range(20)]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("workers", [1, 2])
 def test_an_error_of_the_work_is_raised(workers: int) -> None:
     with pytest.raises(StrettoError, match="-1 is negative"):

@@ -197,6 +197,7 @@ def test_an_interrupt_leaves_nothing_behind(tmp_path: Path, start_python: Callab
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.thorough
 def test_a_comparison_has_all_roles() -> None:
     load = Load("speculative", 4)
     counts = dict.fromkeys([*TRUE, "crowding_ns"], 100.0)

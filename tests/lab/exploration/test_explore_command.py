@@ -28,6 +28,7 @@ def test_one_json_object(capsys: pytest.CaptureFixture[str]) -> None:
     assert result["depth"] > 1
 
 
+@pytest.mark.thorough
 def test_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*SMALL, "--durability", "disk"]) == 0
     printed = capsys.readouterr().out

@@ -43,6 +43,7 @@ def found(world: World) -> list[Step]:
     return played.steps
 
 
+@pytest.mark.thorough
 def test_walks_begin_at_the_end_of_a_schedule() -> None:
     """From there the last step alone is a violation, so the first walks find it."""
     definition = toy(RepliesAtOnce)

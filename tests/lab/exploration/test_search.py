@@ -175,6 +175,7 @@ def test_planted_bugs_are_found(replica: type[ToyReplica], bounds: Bounds, kind:
     assert played.violation.kind == kind
 
 
+@pytest.mark.thorough
 def test_a_world_of_the_real_protocol_is_exhausted() -> None:
     search = searched(World(SPECULATIVE, Bounds(clients=2, operations=2, timers=0)))
     assert search.exhausted
@@ -236,6 +237,7 @@ def test_world_can_be_bootstrapped_by_an_operator():
         assert [facts.serving for facts in world.replicas(state)] == [serving] * 3
 
 
+@pytest.mark.thorough
 def test_worlds_with_checkpoints_and_with_dropped_sessions() -> None:
     """Logs are compacted during the search; a client whose session the replicas have dropped gets no result."""
     search = searched(World(MULTIPAXOS, Bounds(operations=1, timers=0, checkpoints=1)))

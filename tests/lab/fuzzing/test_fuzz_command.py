@@ -252,6 +252,7 @@ def failing(spec):
     return replace(run_spec(replace(spec, operations=1, faults=(), strengths={})), spec=spec, violation=VIOLATION)
 
 
+@pytest.mark.processes
 def test_a_violation_is_printed_if_the_time_ends_while_it_is_shrunk(monkeypatch, capsys):
     monkeypatch.setattr("stretto.lab.cli.fuzz.run_spec", failing)
     monkeypatch.setattr("stretto.lab.fuzzing.hunt.wait", lambda futures, *_: wait(futures, next(timeouts)))

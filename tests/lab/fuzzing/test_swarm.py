@@ -18,6 +18,7 @@ from stretto.lab.simulation.spec import SimulationSpec
 SERVICE = "a.module:Class"
 
 
+@pytest.mark.thorough
 def test_drawn_specs_are_valid_and_cover_all_options() -> None:
     specs = [draw_spec("speculative", SERVICE, seed).validate() for seed in range(300)]
     assert {spec.replicas for spec in specs} == {3, 5, 7}

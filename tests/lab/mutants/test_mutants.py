@@ -56,6 +56,7 @@ def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
     assert finding.found, finding
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.hunter.beginning], ids=lambda mutant: mutant.name)
 def test_every_schedule_can_still_be_played(mutant: Mutant) -> None:
     script = mutant.hunter.beginning
@@ -145,6 +146,7 @@ def test_a_failure_without_the_mutant_is_not_a_detection(monkeypatch: pytest.Mon
     assert finding["kind"] == "found without the mutant too"
 
 
+@pytest.mark.processes
 def test_a_hunter_crash_is_not_a_detection(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (replace(HARMLESS, hunter=swarm("--faults", "fire")),))
     assert run(["mutants", "--json"]) == 1

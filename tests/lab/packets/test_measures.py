@@ -71,6 +71,7 @@ def test_confidence_interval() -> None:
     assert high == pytest.approx(0.005 + 12.71 * 0.005, rel=0.01)
 
 
+@pytest.mark.thorough
 def test_a_row_has_all_measures() -> None:
     topology = twelve_switches()
     base = Setting("testbed", senders=3, receivers=3, messages=600, rate=50_000)
@@ -98,6 +99,7 @@ def test_switches_whose_delay_varies_keep_the_order_of_each_port():
     assert shares[0] > shares[1] == 0
 
 
+@pytest.mark.thorough
 def test_serialised_messages_are_in_order_at_any_load_unless_hosts_add_jitter() -> None:
     topology = twelve_switches()
     for load, jitter_us in ((0.0, 0.0), (0.7, 0.0), (0.3, 5.0)):

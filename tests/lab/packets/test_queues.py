@@ -47,6 +47,7 @@ def port(own: Times, own_time: int, other: Times, other_times: Times, capacity: 
     return departures, dropped
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("priority", [False, True], ids=["fifo", "priority"])
 @pytest.mark.parametrize("capacity", [UNBOUNDED, 60, 25, 12])
 def test_equals_the_loop(monkeypatch: pytest.MonkeyPatch, priority: bool, capacity: int) -> None:
@@ -96,6 +97,7 @@ def test_mean_wait_is_that_of_pollaczek_and_khinchine(load: float, law: str) -> 
     assert waits.mean() == pytest.approx(expected, rel=0.05)
 
 
+@pytest.mark.thorough
 def test_priority_waits_are_those_of_the_formula() -> None:
     """Cobham (1954): the wait of the high class is the mean residual service time over the idle share of its own class."""
     rng = np.random.default_rng(2)

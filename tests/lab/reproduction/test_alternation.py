@@ -52,6 +52,7 @@ def test_incomplete_period_does_not_count() -> None:
     assert figures_of(samples("." * 22), PERIOD_NS)["operations"] == 4 * (2 + 1 + 2)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["adaptive", "speculative"])
 def test_bad_periods_lower_throughput(protocol: str) -> None:
     costs = Costs(1_000, 500, 1_000, 500)

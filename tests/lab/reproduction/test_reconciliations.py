@@ -42,6 +42,7 @@ def measure(links: Links) -> dict[str, Any]:
     return measure_reconciliations(spec, catalog.protocol("speculative"))
 
 
+@pytest.mark.thorough
 def test_reconciliations_are_seen_where_order_is_lost() -> None:
     found = measure(Links(skew=Delay("uniform", 0, 2_000)))
     assert found["operations"] == 600

@@ -78,6 +78,7 @@ def read(html: str) -> _Reader:
     return reader
 
 
+@pytest.mark.thorough
 def test_report_is_self_contained(html: str) -> None:
     reader = read(html)
     assert not reader.tags & {"script", "link", "img", "iframe", "object"}

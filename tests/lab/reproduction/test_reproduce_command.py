@@ -70,6 +70,7 @@ def test_all_claims_of_the_argument_hold(tmp_path: Path, capsys: pytest.CaptureF
     }
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [

@@ -53,6 +53,7 @@ def test_rows_are_kept_and_not_run_again(tmp_path: Path) -> None:
     assert again.jobs == []
 
 
+@pytest.mark.processes
 def test_workers_give_the_same_rows(tmp_path: Path) -> None:
     one, two = (run(tmp_path / name, workers=workers)[1].by_key for name, workers in (("one", 1), ("two", 2)))
     for rows in (one, two):
@@ -61,6 +62,7 @@ def test_workers_give_the_same_rows(tmp_path: Path) -> None:
     assert one == two
 
 
+@pytest.mark.thorough
 def test_other_settings_are_other_points(tmp_path: Path) -> None:
     run(tmp_path)
     plan, _ = run(tmp_path, scope=Scope(True, 1, costs(Costs(1_000, 600, 1_000, 500)), ("unreplicated",)))
@@ -115,6 +117,7 @@ def test_every_point_of_every_experiment_makes_sense_and_can_be_repeated() -> No
                     point.spec.validate()
 
 
+@pytest.mark.processes
 def test_estimated_duration_is_within_the_budget() -> None:
     """The plan, on two workers of the usual speed, keeps to its time."""
     from stretto.lab.reproduction import experiments

@@ -37,6 +37,7 @@ def test_a_client_pays_for_a_datagram_to_each_replica():
     assert simulation.clients[0].datagrams_sent >= 3 * 50
 
 
+@pytest.mark.thorough
 def test_the_default_pipeline_spares_calls_the_wait_for_a_round():
     def median_us(limits):
         spec = SimulationSpec("adaptive", clients=24, sessions=24, think_ns=500_000, cloud="three-zones", limits=limits)

@@ -47,6 +47,7 @@ def test_every_call_completes_under_degradation(name: str) -> None:
     assert [record.fault for record in records if isinstance(record, FaultBegun)] == [name]
 
 
+@pytest.mark.thorough
 def test_host_sends_heartbeats_for_a_busy_replica() -> None:
     """So no view changes, though an operation takes longer than `leader_timeout_ms`."""
     for seed in range(1, 30):
@@ -75,6 +76,7 @@ def test_replica_unreachable_from_clients_still_receives_from_peers() -> None:
     assert any(record.node == deaf and record.source < 3 for record in records if isinstance(record, Delivered))
 
 
+@pytest.mark.thorough
 def test_degradation_is_not_healed_before_the_progress_check() -> None:
     """A single server that is unreachable from clients cannot serve. A fault would be healed in the end; a degradation is not."""
     alone = msgspec.structs.replace(SPEC, protocol="unreplicated", replicas=1, operations=20)

@@ -40,6 +40,7 @@ def test_a_run_is_decided_by_its_seed() -> None:
     assert result_over(fabric, seed=2, operations=30).latency_us != result.latency_us
 
 
+@pytest.mark.thorough
 def test_faults_are_injected_into_a_fabric() -> None:
     spec = SimulationSpec(
         "speculative", sessions=8, clients=2, operations=300, faults=("loss", "duplication", "crash"), seed=3, fabric=Fabric("testbed")

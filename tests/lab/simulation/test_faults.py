@@ -187,6 +187,7 @@ def lost(run: Stricter) -> set[tuple[Address, Address]]:
     return {(record.source, record.node) for record in run.of(Dropped)}
 
 
+@pytest.mark.thorough
 def test_without_faults_all_is_well() -> None:
     run = Stricter()
     assert (overtaken(run), duplicated(run), lost(run), set(run.late())) == (0, 0, set(), {0})
@@ -223,18 +224,21 @@ def test_no_mix_of_faults_makes_more_than_f_replicas_lose_their_state(durable: b
     assert all(injected[name] for name in names), injected
 
 
+@pytest.mark.thorough
 def test_loss() -> None:
     run = Stricter("loss")
     assert lost(run)
     assert (overtaken(run), duplicated(run), set(run.late())) == (0, 0, {0})
 
 
+@pytest.mark.thorough
 def test_duplication() -> None:
     run = Stricter("duplication")
     assert duplicated(run)
     assert not lost(run)
 
 
+@pytest.mark.thorough
 def test_reordering() -> None:
     run = Stricter("reordering", seed=2)
     assert overtaken(run)
@@ -242,6 +246,7 @@ def test_reordering() -> None:
     assert not duplicated(run)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["partition", "one_way_partition"])
 def test_partition(name: str) -> None:
     """Between its beginning and its end, nothing goes from one side to the other. The other direction depends on the kind."""
@@ -277,6 +282,7 @@ def test_deaf_fault_cuts_off_only_clients_and_is_never_healed() -> None:
     assert mute == {True, False}
 
 
+@pytest.mark.thorough
 def test_crash() -> None:
     counts = set()
     for seed in range(4):
@@ -290,6 +296,7 @@ def test_crash() -> None:
     assert 2 in counts
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durable", [False, True])
 def test_restart_loses_all_state_and_may_recur_during_recovery(durable: bool) -> None:
     run = Stricter("restart", durable=durable, strength=Strength(frequency=10, duration=0.1))
@@ -325,6 +332,7 @@ def test_records_that_a_message_depended_on_survive(name: str) -> None:
     assert found[True] > 10 * found[False]
 
 
+@pytest.mark.thorough
 def test_power_cut_stops_all_replicas_at_once() -> None:
     run = Stricter("power_cut")
     for record in run.of(FaultBegun):
@@ -332,6 +340,7 @@ def test_power_cut_stops_all_replicas_at_once() -> None:
     assert len(run.begun) == 5 * len(run.of(FaultBegun))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["disk_full", "failing_sync"])
 def test_a_disk_that_fails_stops_the_replica_until_it_works_again(name: str) -> None:
     run = Stricter(name, strength=Strength(frequency=5))
@@ -365,6 +374,7 @@ def test_clock_drift() -> None:
     assert 1.1 * INTERVAL_NS < max(spans) <= 2 * INTERVAL_NS
 
 
+@pytest.mark.thorough
 def test_a_wrong_clock_is_off_by_up_to_an_hour_and_timers_do_not_mind() -> None:
     run = Stricter("wrong_clock")
     offsets = [record.details["offset_ns"] for record in run.of(FaultBegun)]
@@ -375,6 +385,7 @@ def test_a_wrong_clock_is_off_by_up_to_an_hour_and_timers_do_not_mind() -> None:
     assert all(machine.wall_offset_ns == 0 for machine in run.machines)
 
 
+@pytest.mark.thorough
 def test_pause() -> None:
     run = Stricter("pause")
     assert max(map(max, run.silences().values())) > 10 * INTERVAL_NS
@@ -391,11 +402,13 @@ def test_strengths_set_frequency_duration_and_severity() -> None:
     assert max(record.details["probability"] for record in mildly.of(FaultBegun)) < 0.002
 
 
+@pytest.mark.thorough
 def test_slow() -> None:
     late = Stricter("slow").late()
     assert any(late)
 
 
+@pytest.mark.thorough
 def test_many_faults_come_right_after_a_report() -> None:
     """Beacons report every 10 ms, so a tenth of all faults would come within 1 ms by chance."""
     run = Stricter("slow", strength=Strength(duration=0.05))

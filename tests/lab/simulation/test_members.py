@@ -41,6 +41,7 @@ def test_members_come_and_go(protocol: str, durability: str) -> None:
     assert result.operations == 400
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_a_single_replica_survives_failures_once_it_has_grown(durability: str) -> None:
     result = simulate(run_of("adaptive", replicas=1, durability=durability, seed=1), catalog.protocol("adaptive"))
@@ -48,6 +49,7 @@ def test_a_single_replica_survives_failures_once_it_has_grown(durability: str) -
     assert result.restarts > 0
 
 
+@pytest.mark.thorough
 def test_members_that_restart_with_old_files_find_the_present_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     give, behind = Members.give_old_file, []
 

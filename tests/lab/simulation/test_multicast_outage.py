@@ -16,6 +16,7 @@ MS = 1_000_000
 OUTAGE_NS = 1_200 * MS
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", [ADAPTIVE, pytest.param(SPECULATIVE, marks=pytest.mark.thorough)], ids=lambda protocol: protocol.name)
 def test_only_the_first_calls_are_slow_and_clients_return_to_multicast(protocol, monkeypatch):
     for bound in ("shortest_ns", "longest_ns", "max_interval_ns"):

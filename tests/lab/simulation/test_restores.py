@@ -22,6 +22,7 @@ def run_of(protocol, *faults, **settings):
     return Simulation(spec, definition, lambda: ServiceMachine(KeyValueStore), lambda random: CODEC.encode("increment", (b"n", 1)))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(catalog.protocol_names(), "adaptive"))
 def test_the_state_and_the_clients_outlive_a_restore(protocol):
     simulation = run_of(protocol)

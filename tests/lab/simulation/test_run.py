@@ -306,6 +306,7 @@ def test_a_slow_replica_delays_calls_that_need_it() -> None:
     assert slow.latency_us.p50 > 300 > 2 * fast.latency_us.p50
 
 
+@pytest.mark.thorough
 def test_replicas_that_lose_their_state_come_back() -> None:
     """The run checks that at the end all replicas are in service and have every committed operation."""
     result = simulate(RESTARTS, SPECULATIVE, Tape)
@@ -317,6 +318,7 @@ def test_replicas_that_lose_their_state_come_back() -> None:
     assert any(event.startswith("view change: replica N recovers") for event in result.events)
 
 
+@pytest.mark.thorough
 def test_a_replica_with_lost_state_recovers_after_a_mistaken_bootstrap() -> None:
     spec = msgspec.structs.replace(RESTARTS, faults=("false_bootstrap",), strengths={"false_bootstrap": Strength(5, 0.1)})
     result = simulate(spec, SPECULATIVE, Tape)
@@ -353,12 +355,14 @@ def test_a_replica_with_a_stale_data_directory_stops_and_recovers() -> None:
     assert "older data refused" in result.events
 
 
+@pytest.mark.thorough
 def test_a_replica_whose_state_was_damaged_stops_and_recovers() -> None:
     result = run_with_fault("damaged_state")
     assert result.recoveries > 1
     assert any(event.startswith("stopped: the state of replica N") for event in result.events)
 
 
+@pytest.mark.thorough
 def test_newer_code_is_rolled_out() -> None:
     result = run_with_fault("roll_out")
     assert {metrics["version"] for metrics in result.metrics} == {2}
@@ -372,6 +376,7 @@ def test_a_run_crosses_the_rise_of_the_cluster_version() -> None:
     assert {metrics["cluster_version"] for metrics in result.metrics} == {2}
 
 
+@pytest.mark.thorough
 def test_skipped_operations_have_not_happened() -> None:
     """The run compares the clients' results with the log."""
     assert "operation skipped" in run_with_fault("skip", frequency=0.2).events
@@ -395,6 +400,7 @@ class AmnesiaCheck:
         pass
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", [Request, RolledBack, StartViewChange])
 def test_a_replica_that_forgets_to_persist_is_detected(kind: type[Message]) -> None:
     def forgetful(port: Port, *arguments: Any) -> Replica:
@@ -419,6 +425,7 @@ def test_a_node_that_stops_itself_is_detected() -> None:
     assert (violation.kind, violation.description) == ("node stopped", "replica 0 says: twenty is enough")
 
 
+@pytest.mark.thorough
 def test_datagrams_are_shared_under_load_up_to_the_limit_of_the_server() -> None:
     """One operation costs 1 us for its messages, and up to 9 us for datagrams, which many share under load."""
     costs = Costs(receive_datagram_ns=4_000, receive_message_ns=500, send_datagram_ns=5_000, send_message_ns=500)
@@ -471,6 +478,7 @@ class WrongModel(KeyValueModel):
         return result, state if operation[0] == "delete" else after
 
 
+@pytest.mark.thorough
 def test_the_history_is_checked_at_the_end() -> None:
     """The test uses a wrong model, since the observers would detect a wrong history earlier."""
     spec = SimulationSpec("speculative", clients=3, sessions=10, operations=300, faults=("loss", "pause"))

@@ -58,6 +58,7 @@ def test_deadlines_keep_the_fast_path_where_the_order_of_arrival_does_not() -> N
     assert share("deadline") > 0.9
 
 
+@pytest.mark.thorough
 def test_queries_see_what_has_completed_though_requests_are_held() -> None:
     settings = {"service": "stretto.apps.kv:KeyValueStore", "queries": 0.5, "keys": 2, "think_ns": 500_000}
     simulation = simulation_of(msgspec.structs.replace(spec_of("adaptive", "deadline", 500), **settings))
@@ -85,6 +86,7 @@ def test_all_clocks_drift_apart() -> None:
     assert all(abs(error) <= 1_001 for error in errors)
 
 
+@pytest.mark.thorough
 def test_clocks_that_are_set_and_machines_that_sleep_violate_nothing():
     spec = SimulationSpec("adaptive", clients=2, operations=100, think_ns=500_000_000, faults=OF_SECONDS, fault_ns=12_000_000_000)
     result = simulate(spec.validate(), catalog.protocol("adaptive"))

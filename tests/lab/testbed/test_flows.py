@@ -45,6 +45,7 @@ def compiled(draw: st.DrawFn) -> tuple[Topology, Rules]:
     return topology, union(rules_for(topology, group, design, routes).rules for group in groups)
 
 
+@pytest.mark.thorough
 @given(compiled())
 @settings(max_examples=50, deadline=None)
 def test_installed_flows_translate_back_to_the_compiled_rules(case: tuple[Topology, Rules]) -> None:

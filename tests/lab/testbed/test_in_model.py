@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from stretto.lab.packets.experiment import Setting
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.in_model import run_in_model, topology_in_model
@@ -22,6 +24,7 @@ def test_rates_and_queues_are_those_of_the_cables() -> None:
     assert set(topology.switching_delay_ps.values()) == {90_000_000}
 
 
+@pytest.mark.thorough
 def test_each_design_reorders_less_than_the_one_before_and_only_chosen_links_are_loaded() -> None:
     base: dict[str, Any] = {"topology": "testbed", "merge": "per_root", "senders": 3, "receivers": 3, "rate": 900.0, "messages": 2_000}
     shares = []

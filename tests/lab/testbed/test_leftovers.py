@@ -20,6 +20,8 @@ from stretto.multicast.topologies import named
 
 from .conftest import leftovers
 
+pytestmark = pytest.mark.processes
+
 TINY = "leaf_spine(1,1,2)"
 KILLED = """
 import os, signal, subprocess, sys

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -67,6 +68,7 @@ def test_ports_are_up_unless_they_or_their_links_are_down() -> None:
     assert decode(12, b"\1" + bytes(7) + port(1, 0, 4)) == openflow.PortStatus(openflow.Port(1, "port1", False))
 
 
+@pytest.mark.thorough
 @given(st.integers(0, 255), st.binary(max_size=300))
 @settings(max_examples=200, deadline=None)
 def test_bytes_never_raise(kind: int, body: bytes) -> None:
@@ -74,6 +76,7 @@ def test_bytes_never_raise(kind: int, body: bytes) -> None:
     decode(19, struct.pack("!HH4x", kind % 14, 0) + body)
 
 
+@pytest.mark.thorough
 @given(st.lists(st.tuples(st.integers(0, 150), st.integers(0, 255)), max_size=4), st.integers(0, 160))
 @settings(max_examples=200, deadline=None)
 def test_damaged_replies_never_raise(damage: list[tuple[int, int]], end: int) -> None:

@@ -27,12 +27,14 @@ def test_root_and_commands_are_named_together(monkeypatch: pytest.MonkeyPatch) -
     )
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("machine")
 def test_features_of_the_kernel_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(probe.FEATURES, "a queue that does not exist", "tc qdisc replace dev lo root quantum")
     assert probe.missing() == ["a kernel with a queue that does not exist"]
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("machine")
 def test_a_machine_with_too_little_memory_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe, "SWITCH_BYTES", 2**50)

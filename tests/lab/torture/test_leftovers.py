@@ -71,12 +71,14 @@ def ended(pid: int) -> bool:
     return False
 
 
+@pytest.mark.processes
 def test_a_run_that_is_interrupted_leaves_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     directory, pid = half_a_run(monkeypatch, tmp_path, "SIGINT")
     assert traces_of(directory) == []
     assert ended(pid)
 
 
+@pytest.mark.processes
 def test_the_next_run_removes_the_leftovers_of_a_killed_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     directory, pid = half_a_run(monkeypatch, tmp_path, "SIGKILL")
     assert directory.exists()
@@ -102,6 +104,7 @@ def test_directories_of_live_runs_and_of_other_users_are_not_removed(monkeypatch
     assert [path.name for path in tmp_path.iterdir()] == ["stretto-torture-without-owner"]
 
 
+@pytest.mark.processes
 def test_a_process_that_reuses_the_id_of_an_ended_replica_is_not_killed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -126,6 +129,7 @@ def disk(tmp_path: Path) -> Iterator[SmallDisk]:
     unmount_below(tmp_path)
 
 
+@pytest.mark.processes
 def test_a_full_disk_accepts_no_byte_until_it_is_freed(disk: SmallDisk) -> None:
     file = disk.path / "file"
     file.write_bytes(b"x" * 1_000)
@@ -136,6 +140,7 @@ def test_a_full_disk_accepts_no_byte_until_it_is_freed(disk: SmallDisk) -> None:
     file.write_bytes(b"x" * 100_000)
 
 
+@pytest.mark.processes
 def test_a_write_waits_for_a_disk_that_hangs(disk: SmallDisk) -> None:
     disk.hang()
     disk.hang()
@@ -148,6 +153,7 @@ def test_a_write_waits_for_a_disk_that_hangs(disk: SmallDisk) -> None:
         assert writing.communicate(timeout=30)[0] == "written\n"
 
 
+@pytest.mark.processes
 def test_leftovers_with_a_disk_that_hangs_are_removed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A process that waits for it could not be killed."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))

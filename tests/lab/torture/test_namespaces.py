@@ -152,6 +152,7 @@ def test_the_error_names_the_missing_tool_or_right(monkeypatch: pytest.MonkeyPat
         Network("stretto-test-nothing", 3).up()
 
 
+@pytest.mark.processes
 @pytest.mark.usefixtures("network")
 def test_a_network_that_cannot_be_made_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(namespaces, "_address", lambda number: "no address")

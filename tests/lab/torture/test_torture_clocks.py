@@ -7,6 +7,8 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from stretto.lab.torture.clocks import own_clocks
 from stretto.lab.torture.slow_syncs import slower_syncs
 
@@ -14,6 +16,7 @@ HOUR_NS = 3_600 * 10**9
 PROGRAM = "import os, time; input(); print(time.time_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME), os.fsync.__name__)"
 
 
+@pytest.mark.processes
 def test_injected_clocks_affect_only_children_and_combine_with_slow_syncs(tmp_path):
     before = dict(os.environ)
     with slower_syncs(tmp_path / "syncs"), own_clocks(tmp_path / "clocks") as clocks:

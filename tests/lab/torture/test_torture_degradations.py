@@ -73,6 +73,7 @@ except NoNetwork as reason:
 """
 
 
+@pytest.mark.processes
 def test_names_change_for_this_process_and_its_children_alone(tmp_path: Path) -> None:
     """In a process of its own, which stays in a mount namespace."""
     before = Path("/etc/hosts").read_text()

@@ -55,6 +55,7 @@ def test_durations_are_within_the_limit_of_the_kind_and_peers_are_other_replicas
         assert 0 < one.loss < 1
 
 
+@pytest.mark.thorough
 def test_at_most_f_replicas_are_impaired_in_random_sequences_of_events() -> None:
     """Compares random sequences with separate sets of the replicas that do not serve."""
     for seed in range(200):

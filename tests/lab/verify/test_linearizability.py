@@ -175,6 +175,7 @@ def test_a_scan_result_that_is_possible_in_no_state(found: tuple[bytes, ...]) ->
     assert check_steps([*puts, scan(1, 20, 30, *found, limit=2)], MODEL).verdict == NOT_LINEARIZABLE
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(("keys", "clients"), [(3, 6), (20, 20), (200, 50)])
 def test_generated_histories(seed: int, keys: int, clients: int) -> None:

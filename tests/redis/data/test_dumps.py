@@ -94,6 +94,7 @@ def test_an_element_whose_size_just_fits_two_bytes_does_not_end_its_list():
     assert store.call([b"LRANGE", b"list", b"0", b"-1"], 2) == ("*", [("$", item) for item in items])
 
 
+@pytest.mark.thorough
 def test_damaged_texts_are_refused():
     store = Store()
     for command in filling(counts=(1, 20)):

@@ -82,6 +82,7 @@ def test_expiry_is_notified_without_access_to_the_key(server):
     assert (message["channel"], message["data"]) == (b"__keyevent@0__:expired", b"session")
 
 
+@pytest.mark.processes
 def test_caching_client_gets_invalidations(server):
     client, other = Connection(server.port), server.client()
     other.mset({"a": 1, "b": 2})
@@ -93,6 +94,7 @@ def test_caching_client_gets_invalidations(server):
     client.close()
 
 
+@pytest.mark.processes
 def test_monitor_shows_commands_and_no_passwords(server):
     client, monitor = server.client(), Connection(server.port)
     assert monitor.call([b"MONITOR"]) == ("+", b"OK")
@@ -107,6 +109,7 @@ def test_monitor_shows_commands_and_no_passwords(server):
     monitor.close()
 
 
+@pytest.mark.processes
 def test_a_pause_holds_writes_and_lets_reads_pass(server):
     client, other = server.client(), Connection(server.port)
     client.set("a", 1)

@@ -15,7 +15,7 @@ from stretto.redis.gateway.connection import GIVEN_UP_SECONDS
 from stretto.redis.store import ENOUGH_REPLY_BYTES
 from waiting import wait_for
 
-pytestmark = pytest.mark.xdist_group("redis blocked clients")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis blocked clients")]
 
 
 @pytest.fixture

@@ -33,6 +33,7 @@ def behind_a_large_reply(server, client, command):
         return second.reply()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("kind", [b"", b"S"])
 def test_a_message_behind_a_large_reply_is_published(server, client, kind):
     with closing(Connection(server.port)) as reader:
@@ -42,6 +43,7 @@ def test_a_message_behind_a_large_reply_is_published(server, client, kind):
         assert reply == (":", b"1")
 
 
+@pytest.mark.processes
 def test_a_setting_behind_a_large_reply_is_read(server, client):
     assert behind_a_large_reply(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
 

@@ -38,6 +38,7 @@ def at_once(client, *batches):
     client.client_unpause()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("fence", [b"CLIENT KILL ID writer", b"CLIENT PAUSE 60000 WRITE"])
 def test_a_write_under_way_does_not_take_effect_behind_a_fence(client, connect, fence):
     writer, admin = connect(), connect()
@@ -80,6 +81,7 @@ def test_a_transaction_does_not_leave_before_an_earlier_write():
     assert asyncio.run(scenario()) == [True, False]
 
 
+@pytest.mark.processes
 def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, connect):
     worker, admin = connect(), connect()
     client.rpush("jobs", "job")
@@ -89,6 +91,7 @@ def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, c
     assert (lengths, worker.reply()[1][1]) == ({1}, ("$", b"job"))
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("key", [b"jobs", b"other"])
 def test_a_pop_whose_time_is_up_during_a_pause_is_tried_after_it(connect, key):
     worker, admin = connect(), connect()
@@ -101,6 +104,7 @@ def test_a_pop_whose_time_is_up_during_a_pause_is_tried_after_it(connect, key):
     assert (worker.reply()[1] is None) == (key == b"other") or was_late
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("order", [1, -1], ids=["reader first", "writer first"])
 @pytest.mark.parametrize("command", [b"UNSUBSCRIBE news", b"UNSUBSCRIBE other", b"PSUBSCRIBE n*"])
 def test_publish_counts_the_messages_that_a_subscriber_gets_while_it_comes_or_goes(client, connect, command, order):
@@ -115,6 +119,7 @@ def test_publish_counts_the_messages_that_a_subscriber_gets_while_it_comes_or_go
         assert (command != b"UNSUBSCRIBE news") <= count == got
 
 
+@pytest.mark.processes
 def test_a_transaction_that_unsubscribes_follows_the_messages_before_it(client, connect):
     reader = connect()
     for command in (b"HELLO 3", b"SUBSCRIBE news", b"MULTI", b"UNSUBSCRIBE"):
@@ -123,6 +128,7 @@ def test_a_transaction_that_unsubscribes_follows_the_messages_before_it(client, 
     assert reader.call([b"EXEC"])[1][0] == ("$", b"message")
 
 
+@pytest.mark.processes
 def test_a_client_is_not_listed_as_blocked_before_the_cluster_has_seen_its_command(client, connect):
     reader, admin = connect(), connect()
     at_once(client, (reader, b"XREAD BLOCK 0 STREAMS log $".split()), (admin, [b"UNWATCH"], [b"CLIENT", b"LIST"]))

@@ -39,6 +39,7 @@ def client(server: Server, request: pytest.FixtureRequest) -> redis.Redis:
     return made
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("first", [b"POST / HTTP/1.1", b"post /", b"GET / HTTP/1.1\r\nHost: here", b"*2\r\n$4\r\nPOST\r\n$1\r\n/"])
 def test_a_web_page_changes_no_key(server, client, first):
     """Pages may send requests to any port of their reader's machine."""
@@ -50,6 +51,7 @@ def test_a_web_page_changes_no_key(server, client, first):
     assert client.get("greeting") == b"hello"
 
 
+@pytest.mark.processes
 def test_commands_and_pipelines(client: redis.Redis) -> None:
     assert client.set("a", "1", ex=100)
     assert client.get("a") == b"1"
@@ -74,6 +76,7 @@ def count(key: str, pipeline: redis.client.Pipeline) -> None:
     pipeline.set(key, value + 1)
 
 
+@pytest.mark.processes
 def test_transactions(client: redis.Redis) -> None:
     client.set("n", 5)
     with client.pipeline() as pipeline:
@@ -93,6 +96,7 @@ def test_transactions(client: redis.Redis) -> None:
     assert client.get("n") == b"101"
 
 
+@pytest.mark.processes
 def test_counters_of_many_clients(server: Server) -> None:
     """WATCH, GET, MULTI, SET, EXEC: what two clients read and write must not get lost."""
 
@@ -151,6 +155,7 @@ def entries_of(reply: Any) -> list[bytes]:
     return [entry_id for entries in streams for entry_id, _ in entries]
 
 
+@pytest.mark.processes
 def test_clients_wait_for_entries_of_streams(server: Server, client: redis.Redis) -> None:
     client.xadd("s", {"f": "before"}, id="1")
     assert entries_of(client.xread({"s": 0}, block=60_000)) == [b"1-0"]
@@ -179,6 +184,7 @@ def test_clients_wait_for_entries_of_streams(server: Server, client: redis.Redis
     assert client.xinfo_stream("s", full=True)["entries-added"] == 3
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("end", [["DEL", "s"], ["SET", "s", "x"], ["XGROUP", "DESTROY", "s", "g"]])
 def test_group_reader_unblocks_when_its_group_is_gone(server: Server, client: redis.Redis, end: list[str]) -> None:
     client.xgroup_create("s", "g", mkstream=True)
@@ -192,6 +198,7 @@ def test_group_reader_unblocks_when_its_group_is_gone(server: Server, client: re
         assert time.monotonic() - began < RETRY_SECONDS
 
 
+@pytest.mark.processes
 def test_a_client_that_waits_no_more_takes_nothing(server: Server, client: redis.Redis) -> None:
     connection = Connection(server.port)
     connection.send([b"BLPOP", b"q", b"0"])
@@ -209,6 +216,7 @@ def test_a_client_that_waits_no_more_takes_nothing(server: Server, client: redis
     connection.close()
 
 
+@pytest.mark.processes
 def test_disconnect_is_noticed_with_input_behind_a_blocking_command(server, client):
     for behind in (b"", wire(b"SET", b"a", b"1"), wire(b"SET", b"a", b"x" * 10_000) * 50):
         with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
@@ -223,6 +231,7 @@ def test_disconnect_is_noticed_with_input_behind_a_blocking_command(server, clie
         client.delete("q")
 
 
+@pytest.mark.processes
 def test_blocked_client_gets_an_element_before_any_later_command(server, client):
     waiting = Connection(server.port)
     script = client.register_script("return redis.call('rpush', KEYS[1], ARGV[1])")
@@ -239,6 +248,7 @@ def test_blocked_client_gets_an_element_before_any_later_command(server, client)
     waiting.close()
 
 
+@pytest.mark.processes
 def test_messages(server: Server, client: redis.Redis) -> None:
     listener = server.client(protocol=client.connection_pool.connection_kwargs["protocol"]).pubsub(ignore_subscribe_messages=True)
     client.publish("news", "before")
@@ -267,6 +277,7 @@ def test_messages(server: Server, client: redis.Redis) -> None:
     listener.close()
 
 
+@pytest.mark.processes
 def test_a_refused_command_discards_its_transaction(server: Server) -> None:
     connection = Connection(server.port)
     for command, reply in [
@@ -299,6 +310,7 @@ def test_large_values_and_too_large_ones(client: redis.Redis) -> None:
     assert client.strlen("large") == len(value)
 
 
+@pytest.mark.processes
 def test_one_batch_may_mix_commands_of_both_kinds(server: Server) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
         commands = [
@@ -315,6 +327,7 @@ def test_one_batch_may_mix_commands_of_both_kinds(server: Server) -> None:
         assert stream.read() == b""
 
 
+@pytest.mark.processes
 def test_junk_closes_its_connection_and_no_other(server: Server, client: redis.Redis) -> None:
     client.set("a", 1)
     for junk in (b"*1\r\n$1152921504606846976\r\n", b"*3\r\n$3\r\nSET\r\n\x00\xff", b"\x16\x03\x01\x02\x00\x01\x00\n" * 3):
@@ -325,6 +338,7 @@ def test_junk_closes_its_connection_and_no_other(server: Server, client: redis.R
     assert client.get("a") == b"1"
 
 
+@pytest.mark.processes
 def test_commands_sent_before_eof_get_replies(server: Server) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
         raw.sendall(b"ECHO a\r\nCLIENT GETNAME\r\nECHO b\r\n")
@@ -360,6 +374,7 @@ def test_a_client_that_does_not_read_is_paused(server: Server, client: redis.Red
         assert read_reply(stream) == (":", b"1")
 
 
+@pytest.mark.processes
 def test_a_transaction_without_end_is_refused(server: Server, client: redis.Redis) -> None:
     before = resident_bytes(server.process.pid)
     connection = Connection(server.port)
@@ -384,6 +399,7 @@ def test_a_subscriber_that_does_not_read_is_closed(server: Server, client: redis
     connection.close()
 
 
+@pytest.mark.processes
 def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> None:
     """Mostly it is neither refused nor understood at once, so connections stay open with a part of a command."""
     random = Random(1)
@@ -434,6 +450,7 @@ def test_ten_thousand_idle_connections(server: Server) -> None:
     wait_for(lambda: client.info("clients")["connected_clients"] < 20)
 
 
+@pytest.mark.processes
 def test_server_introspection_commands(server, client):
     client.set("a", 1, ex=100)
     info = client.info()
@@ -452,6 +469,7 @@ def test_server_introspection_commands(server, client):
     assert client.wait(1, 10) == 0
 
 
+@pytest.mark.processes
 def test_a_password(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("secret\n")
     with serving(config_of(1, protocol="unreplicated"), tmp_path, "--password-file", str(tmp_path / "password")) as server:
@@ -463,6 +481,7 @@ def test_a_password(tmp_path: Path) -> None:
                 server.client(protocol=protocol, password="wrong", retry=None).ping()
 
 
+@pytest.mark.processes
 def test_users_have_roles(tmp_path: Path) -> None:
     (tmp_path / "users").write_text("# name, role, password\nann writer of-ann\n\nbob reader of-bob\n")
     with serving(config_of(1, protocol="unreplicated"), tmp_path, "--users", str(tmp_path / "users")) as server:
@@ -517,6 +536,8 @@ def test_a_wrong_file_of_users(tmp_path: Path, text: str, problem: str) -> None:
     assert str(raised.value) == f"{tmp_path / 'users'}: {problem}"
 
 
+@pytest.mark.processes
+@pytest.mark.smoke
 def test_nothing_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
     """A counter: each reply is the next number, as the client does not repeat unacknowledged commands."""
     with serving(config_of(3, multicast=True, protocol="adaptive"), tmp_path) as server:
@@ -548,6 +569,7 @@ def test_command_retried_after_a_timeout_runs_at_most_twice(tmp_path):
         assert server.client().get("n") == b"2"
 
 
+@pytest.mark.processes
 def test_gateway_exits_when_stopped(tmp_path: Path) -> None:
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as server:
         client = server.client(retry=None)
@@ -558,6 +580,7 @@ def test_gateway_exits_when_stopped(tmp_path: Path) -> None:
             client.ping()
 
 
+@pytest.mark.processes
 def test_a_command_may_come_one_byte_at_a_time_and_half_of_one_does_nothing(server, client):
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as stream:
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -591,6 +614,7 @@ def test_a_client_that_sends_without_end_and_never_reads_is_closed(server):
     assert server.client().ping()
 
 
+@pytest.mark.processes
 def test_only_the_command_that_the_cluster_refuses_fails(tmp_path):
     """Each command of a pipeline gets one reply, also if the pipeline or its replies are too large for one request."""
     limits = Limits(max_request_bytes=20_000, max_result_bytes=30_000)

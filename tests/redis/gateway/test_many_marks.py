@@ -56,6 +56,7 @@ def test_clients_are_woken_though_their_key_is_not_marked_any_more(server, other
         assert second.reply()[1]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("keys", [[*MANY, b"k"], [b"k", bytes(LARGEST_REQUEST_BYTES)]], ids=["many", "large"])
 def test_exec_fails_after_a_watch_that_has_failed(server, client, keys):
     with closing(Connection(server.port)) as watching:

@@ -51,6 +51,7 @@ def test_only_a_client_that_reads_nothing_is_closed(monkeypatch, more):
     asyncio.run(scenario())
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_a_client_of_tls_has_gone_at_each_step_of_its_end(tmp_path):
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/CN=gateway"]

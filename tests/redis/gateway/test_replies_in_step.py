@@ -31,6 +31,7 @@ def replies(connection, commands):
     return found
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("commands", "expected"),
     [
@@ -45,6 +46,7 @@ def test_only_the_next_command_is_skipped(connection, commands, expected):
     assert replies(connection, commands) == expected
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("mode", ["OFF", "SKIP"])
 def test_a_transaction_cannot_leave_out_replies(connection, mode):
     found = replies(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
@@ -52,6 +54,7 @@ def test_a_transaction_cannot_leave_out_replies(connection, mode):
     assert found[-1] == (":", b"0")
 
 
+@pytest.mark.processes
 def test_resp2_client_gets_invalidations_only_as_a_subscriber(server, connection):
     with closing(Connection(server.port)) as other:
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
@@ -59,6 +62,7 @@ def test_resp2_client_gets_invalidations_only_as_a_subscriber(server, connection
         assert other.call([b"PING"]) == ("+", b"PONG")
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("commands", ["MULTI | CLIENT ID | XLEN s | EXEC", "XREAD BLOCK 1 STREAMS s 0"])
 def test_a_cache_forgets_whatever_was_read(connection, commands):
     replies(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
@@ -67,6 +71,7 @@ def test_a_cache_forgets_whatever_was_read(connection, commands):
     assert connection.reply() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
 
 
+@pytest.mark.processes
 def test_invalidation_is_repeated_for_a_cache_that_stores_the_reply_after_it(server, connection):
     with closing(Connection(server.port)) as other:
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
@@ -75,6 +80,7 @@ def test_invalidation_is_repeated_for_a_cache_that_stores_the_reply_after_it(ser
         assert [other.reply()[1][-1] for _ in range(3)] == [("*", [("$", b"key")])] * 3
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])
 def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
     refused, redirect, off = replies(connection, f"CLIENT TRACKING ON {options} | CLIENT GETREDIR | CLIENT TRACKING OFF {options}")
@@ -82,16 +88,19 @@ def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
     assert (redirect, off) == ((":", b"-1"), OK)
 
 
+@pytest.mark.processes
 def test_no_reply_overtakes_that_of_unpause(connection):
     connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
     assert [connection.reply() for _ in range(3)] == [OK, OK, ("$", None)]
 
 
+@pytest.mark.processes
 def test_transaction_may_have_many_commands_with_push_replies(connection):
     *_, confirmed = replies(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
     assert confirmed == ("*", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])] * 1_000)
 
 
+@pytest.mark.processes
 def test_no_reply_follows_one_that_could_not_be_delivered(server, monkeypatch):
     def refuse(*_):
         raise MemoryError

@@ -26,6 +26,7 @@ def gateways(tmp_path_factory):
         yield first, second
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("protocol", [b"2", b"3"])
 @pytest.mark.parametrize(
     ("kind", "later"),
@@ -41,6 +42,7 @@ def test_no_command_overtakes_a_message(gateways, protocol, kind, later):
             assert "last words" not in str(reader.reply())
 
 
+@pytest.mark.processes
 def test_subscribers_are_killed_by_their_type_in_any_case(gateways):
     with closing(Connection(gateways[1].port)) as reader:
         reader.call([b"SUBSCRIBE", b"news"])
@@ -74,6 +76,7 @@ class Shuffling(Gateway):
                 done(self.store.execute(operation, 0, 0)[0])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("before", [[], [b"SUBSCRIBE a"] * 200, [b"SUBSCRIBE news", b"UNSUBSCRIBE", b"PING"]], ids=len)
 @pytest.mark.parametrize("kind", [b"", b"P", b"S"])
 def test_no_message_overtakes_an_unconfirmed_subscription(before, kind):

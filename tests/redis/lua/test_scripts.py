@@ -63,6 +63,7 @@ return {tostring(ok), drawn, tostring(math.random()), redis.call('DBSIZE')}
 """
 
 
+@pytest.mark.thorough
 def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
     """Replicas whose states have other amounts left give the same reply."""
     answers = []
@@ -81,6 +82,7 @@ def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
     assert b"true" in answers[0]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("version", "end", "count"), [(3, b"what it has changed remains", b"1"), (4, b"it has changed nothing", b"0")])
 def test_a_script_cannot_go_on_without_memory(monkeypatch, version, end, count):
     """Replicas stop it at different instructions, so its changes must not stay."""
@@ -118,6 +120,7 @@ def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
     assert len(answers) == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("item", [b"('x'):rep(500 + n % 300) .. n", b"cjson.decode('[{\"a\": \"' .. n .. ('y'):rep(900) .. '\"}]')"])
 def test_script_reaches_the_memory_limit_at_the_same_point_whatever_its_addresses(monkeypatch, item):
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
@@ -179,6 +182,7 @@ def test_powers_that_the_host_computes_count_as_commands():
     assert text_of("for i = 1, 2000 do local x = i ^ 2 end return 'done'") == "done"
 
 
+@pytest.mark.thorough
 def test_the_power_operator_gives_the_nearest_number_whatever_the_processor(monkeypatch):
     """The C library is off by one bit for a few of these, and for others on a processor without FMA."""
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 10_000_000)
@@ -279,6 +283,7 @@ def test_table_bookkeeping_does_not_move_a_collection(monkeypatch, noting):
     assert answer.startswith(b":")
 
 
+@pytest.mark.thorough
 def test_version_4_collects_garbage_again_after_a_script_with_weak_tables():
     machine = ServiceMachine(RedisStore)
     machine.change_version(4, 0, 0)

@@ -83,6 +83,7 @@ def test_too_large_a_command_is_read_past(parser: Parser) -> None:
     assert parser.feed(wire(b"PING")) == [[b"PING"]]
 
 
+@pytest.mark.thorough
 def test_junk_is_read_alike_with_and_without_hiredis() -> None:
     pytest.importorskip("hiredis")
     random = Random(2)

@@ -155,6 +155,7 @@ def grow(state: ReplicatedState, count: int, at: dict[int, Any] | None = None) -
             at[state.log.last] = state.snapshot()
 
 
+@pytest.mark.thorough
 def test_a_checkpoint_can_be_read_in_chunks_of_any_size() -> None:
     """By two at a time, each at its own cursor."""
     state = new_state()
@@ -251,6 +252,7 @@ def test_a_checkpoint_is_read_on_when_a_request_is_refused_meanwhile() -> None:
         reader.read(at)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", all_if_thorough(range(40), *range(6)))
 def test_a_checkpoint_is_the_state_at_its_position(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (sharded_dict, containers):

@@ -171,6 +171,7 @@ def test_blocked_write_happens_once_and_shutdown_ends_the_wait(small_disks):
     assert records_in(directory) == [1, 2, 3]
 
 
+@pytest.mark.processes
 def test_checkpoint_on_a_full_disk_is_cleaned_up_and_retried(small_disks):
     directory = small_disks("data", 4)
 
@@ -197,6 +198,7 @@ def test_checkpoint_on_a_full_disk_is_cleaned_up_and_retried(small_disks):
     assert records_in(directory) == [2, 3]
 
 
+@pytest.mark.processes
 def test_later_checkpoint_supersedes_a_postponed_one(small_disks):
     """What was deleted meanwhile makes it smaller."""
     directory = small_disks("data", 4)
@@ -234,6 +236,7 @@ def test_start_waits_for_space_for_a_copy_of_the_data(small_disks):
     assert before == set()  # while it waited, nothing had changed
 
 
+@pytest.mark.processes
 def test_start_reclaims_the_space_of_a_torn_write(small_disks, monkeypatch):
     directory = small_disks("data", 4)
     with closing(asyncio.new_event_loop()) as loop, closing(opened(directory)) as disk:
@@ -247,6 +250,7 @@ def test_start_reclaims_the_space_of_a_torn_write(small_disks, monkeypatch):
     assert records_in(directory) == [1]
 
 
+@pytest.mark.processes
 def test_ballast_is_refilled_when_space_is_freed(small_disks, monkeypatch):
     monkeypatch.setattr("stretto.runtime.datadir.ballast._CHECKS", 2)
     directory = small_disks("data", 20)
@@ -273,6 +277,7 @@ def test_ballast_is_refilled_when_space_is_freed(small_disks, monkeypatch):
     files.close()
 
 
+@pytest.mark.processes
 def test_a_checkpoint_is_written_on_a_disk_that_others_have_filled(small_disks):
     """The data is several times as large as the reserve."""
     directory, notes = small_disks("data", 20), [Note(number, bytes(100_000)) for number in range(50)]
@@ -296,6 +301,7 @@ def test_a_checkpoint_is_written_on_a_disk_that_others_have_filled(small_disks):
     assert records_in(directory) == list(range(1, 50))  # a start has space for its copy too
 
 
+@pytest.mark.processes
 def test_a_compaction_is_asked_for_long_before_the_log_fills_the_disk(small_disks):
     """A checkpoint can be larger than the log that it replaces."""
     directory = small_disks("data", 20)
@@ -422,6 +428,7 @@ def test_observer_reports_waiting_for_space(tmp_path, small_disks, capsys, monke
         cluster.end()
 
 
+@pytest.mark.processes
 def test_replica_reports_waiting_for_space_and_stops_gracefully(tmp_path, small_disks):
     disk = small_disks("replica-0.data", 4)
     config = local_config(1, protocol="unreplicated", durability="disk", limits=Limits(max_request_bytes=1 << 20))

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import msgspec
+import pytest
 
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
@@ -12,6 +13,7 @@ ADDRESS = ("127.0.0.1", 7_000)
 WRITTEN = LastEpoch(Membership(1, b"cluster!", b"life", (ADDRESS,), (5,), 2, 40, b"hash"), 5, (b"cluster!", 0), ADDRESS)
 
 
+@pytest.mark.thorough
 def test_no_flipped_bit_gives_another_epoch(tmp_path):
     """A member that names a later epoch would make the others distrust their own data."""
     content = WRITTEN.content()

@@ -150,6 +150,7 @@ def test_replica_with_another_cluster_id_exits_with_an_error(units: Units) -> No
     (units.directory / "data-2" / "identity").unlink()
 
 
+@pytest.mark.processes
 def test_a_replica_in_memory_refuses_the_data_of_a_disk_beside_its_identity(units):
     """The identity is left from the time before the cluster had disks."""
     data = units.directory / "data-0"

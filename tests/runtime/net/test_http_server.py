@@ -61,6 +61,7 @@ def test_token_is_required(serve: Callable[..., WebServer]) -> None:
     assert [get(HTTPConnection("127.0.0.1", server.port), **headers)[0] for headers in asked] == [401, 401, 401, 200]
 
 
+@pytest.mark.processes
 def test_server_supports_tls(serve: Callable[..., WebServer], keys: tuple[str, str]) -> None:
     certificate, key = keys
     server = serve(tls=tls_context("0.0.0.0", Path(certificate), Path(key), has_secret=True, insecure=False))

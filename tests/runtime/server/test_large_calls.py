@@ -70,6 +70,7 @@ def test_others_are_served_while_large_results_travel(clusters: list[LocalCluste
     assert max(cluster.metrics("large_result_bytes")) < 130_000_000
 
 
+@pytest.mark.processes
 def test_a_result_that_is_too_large_fails_alone(clusters: list[LocalCluster], tmp_path: Path) -> None:
     cluster = Cluster(clusters, tmp_path, "adaptive", 500_000)
     errors: list[BaseException] = []

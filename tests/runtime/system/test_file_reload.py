@@ -36,6 +36,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(tmp_path, caplog):
     assert renewed.value == "three"
 
 
+@pytest.mark.processes
 def test_the_next_connection_uses_a_renewed_certificate(keys, request):
     """Also of a client that names no host."""
     certificate, key = map(Path, keys)
@@ -63,6 +64,7 @@ def test_the_next_connection_uses_a_renewed_certificate(keys, request):
     assert shown[1] == shown[2] == certificate.read_text().strip()
 
 
+@pytest.mark.processes
 def test_key_with_a_passphrase_is_refused_without_a_prompt(keys, tmp_path):
     locked = tmp_path / "locked.pem"
     subprocess.run(["openssl", "pkey", "-in", keys[1], "-aes128", "-passout", "pass:secret", "-out", locked], check=True)

@@ -70,6 +70,7 @@ def test_the_cycles_of_an_operation_are_collected(objects: int) -> None:
     assert [link() for link in links[:20]] == [None] * 20
 
 
+@pytest.mark.thorough
 def test_state_is_not_scanned_repeatedly() -> None:
     """Each collection has to do with few objects, however many there are."""
     sizes: list[int] = []
@@ -117,6 +118,7 @@ def test_message_count_triggers_a_collection() -> None:
     assert max(collections) < 3_000
 
 
+@pytest.mark.thorough
 def test_gc_settings_are_restored() -> None:
     before = gc.get_threshold()
     seen = []

@@ -109,6 +109,7 @@ with surviving_hangups(lambda: os.write(1, b"again\\n")):
 """
 
 
+@pytest.mark.processes
 def test_a_process_outlives_its_terminal_and_every_hangup():
     ours, theirs = os.openpty()
     process = subprocess.Popen([sys.executable, "-c", WAITS], stdin=theirs, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parent)

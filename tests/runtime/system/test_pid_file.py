@@ -21,6 +21,7 @@ def process() -> Iterator[subprocess.Popen[bytes]]:
         running.kill()
 
 
+@pytest.mark.processes
 def test_pid_file_finds_its_process_until_it_exits(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
     pid_file = PidFile(tmp_path / "a.pid")
     assert pid_file.pid() is None
@@ -36,6 +37,7 @@ def test_pid_file_finds_its_process_until_it_exits(tmp_path: Path, process: subp
     assert pid_file.wait(0)
 
 
+@pytest.mark.processes
 def test_another_process_with_the_same_id_is_not_signalled(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
     pid_file = PidFile(tmp_path / "a.pid")
     pid_file.write(process.pid)
@@ -46,6 +48,7 @@ def test_another_process_with_the_same_id_is_not_signalled(tmp_path: Path, proce
     assert process.poll() is None
 
 
+@pytest.mark.processes
 def test_a_copy_identifies_no_process(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
     original, copy, moved = (PidFile(tmp_path / name) for name in ("a.pid", "b.pid", "c.pid"))
     original.write(process.pid)
@@ -63,6 +66,7 @@ def test_an_invalid_file_identifies_no_process(tmp_path: Path, content: str) -> 
     assert not pid_file.signal(signal.SIGKILL)
 
 
+@pytest.mark.processes
 def test_a_started_command_begins_only_after_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pid_file = PidFile(tmp_path / "a.pid")
     with (tmp_path / "a.log").open("wb") as log:
@@ -77,6 +81,7 @@ def test_a_started_command_begins_only_after_it_is_recorded(tmp_path: Path, monk
         assert not (tmp_path / "began").exists()
 
 
+@pytest.mark.processes
 def test_process_is_stopped_without_pythons_pidfd_functions(tmp_path, monkeypatch):
     monkeypatch.delattr("os.pidfd_open", raising=False)
     monkeypatch.delattr("signal.pidfd_send_signal", raising=False)
@@ -91,6 +96,7 @@ def test_process_is_stopped_without_pythons_pidfd_functions(tmp_path, monkeypatc
     assert process.wait() == -signal.SIGTERM
 
 
+@pytest.mark.processes
 def test_a_file_of_the_first_release_names_its_process_and_a_copy_does_not(tmp_path):
     (original := tmp_path / "original").mkdir()
     with (original / "log").open("wb") as log:

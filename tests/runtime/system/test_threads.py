@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +29,7 @@ for _ in range(200):  # one that has run and ended already has not failed
 """
 
 
+@pytest.mark.processes
 def test_a_thread_without_memory_fails_to_start_and_the_next_one_runs():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120, check=True)
     assert done.stdout.splitlines() == [*["can't start new thread: out of memory"] * 2, "1", "7"]

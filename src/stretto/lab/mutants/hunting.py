@@ -28,7 +28,7 @@ _EFFORTS = ("operations", "runs", "states", "walks", "steps")
 _NO_PROGRAM = ("AttributeError", "NameError", "TypeError", "UnboundLocalError")
 """The exceptions of a mutant whose text does not fit the surrounding code. Such a failure says nothing about the checks."""
 _SCENARIOS = PACKAGE.parents[1] / "tests" / "scenarios"
-_PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q", "-rN")
+_PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q", "-rN", "--thorough", "--exitfirst")
 """Without the summary, whose lines pytest cuts to the terminal's width except in CI, the output ends with the errors."""
 _TEST_FAILED = 1
 """The exit status of pytest if a test has failed; others say that there is none, or that it could not be read."""
