@@ -13,6 +13,7 @@ from stretto.core.errors import ApplicationError, ClusterReset, OperationFailed,
 from stretto.core.state_machine import FAILURE
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
+from stretto.services.values.ordered import keeps_order
 
 ServiceLoader = Callable[[], type[Service] | None]
 """Returns the class that the cluster replicates; None if this program does not know it."""
@@ -90,7 +91,7 @@ class Calls:
         services = [self._service] if self._service else _services_with(method)
         if not services:
             raise TypeError(f"{method.__qualname__} is not an @operation or @query of a subclass of stretto.Service")
-        service = services[0]
+        service = next(filter(keeps_order, services), services[0])  # a base class would sort the arguments
         codec, names = self._codec_of(service), _names_of(method, service)
         name = names[0] if names and method.__name__ not in names else method.__name__
         if method.__qualname__ not in _qualified_names(service, name):

@@ -9,6 +9,7 @@ from typing import Any
 
 from stretto.services.service import Service
 from stretto.services.signatures import restored_of
+from stretto.services.values.ordered import keeps_order
 from stretto.services.versions import code_version, first_version, has_version_constant, is_service_class, previous_of, run_upgrades
 
 _OWN = {"errors", "version", "upgrade"}
@@ -26,6 +27,8 @@ def combine(*services: type[Service], version: int = 1, previous: type[Service] 
 
     `previous` is the combined service of the version before. By default, it is made of the same services, with those of this `version`
     replaced by their own `previous`. Name it to add or remove a service.
+
+    If one service has `ordered_dicts = True`, all but the batteries need it.
 
     Raises TypeError if `version` is too low or must be named, and if two services have a method, a container or anything else of the same
     name. A private name, such as `__helper`, belongs to one class alone. A base class that several have exists once, with its containers.
@@ -72,11 +75,28 @@ def combine(*services: type[Service], version: int = 1, previous: type[Service] 
     bases = [base for service in services for base in (service, _end_of(service))]
     if restoring:
         attributes["restored"] = restored
+    attributes |= _dict_order(services)
     if previous := previous or _default_previous(services, version):
         _check_previous(services, version, previous)
         attributes["previous"] = previous
     combined = type("".join(service.__name__ for service in services), tuple(bases), attributes)
     return combined
+
+
+def _dict_order(services: tuple[type[Service], ...]) -> dict[str, bool]:
+    """The option `ordered_dicts` of the combined class, if any. Raises TypeError if that would override the choice of a part."""
+    ordered = next(filter(keeps_order, services), None)
+    if ordered is None:
+        return {}
+    for service in services:
+        if not keeps_order(service) and not _is_battery(service):
+            raise TypeError(f"{ordered.__name__} has ordered_dicts = True, and {service.__name__} sorts its dicts; set the option in both")
+    return {"ordered_dicts": True}
+
+
+def _is_battery(service: type[Service]) -> bool:
+    """Whether all methods are those of batteries. These use no dicts, so the option does not affect them."""
+    return {getattr(service, name).__module__.rpartition(".")[0] for name in service.__stretto_methods__} == {"stretto.batteries"}
 
 
 def _default_previous(services: tuple[type[Service], ...], version: int) -> type[Service] | None:
@@ -127,6 +147,8 @@ def _attributes_of(service: type[Service]) -> dict[str, Any]:
     own = _OWN if restored_of(service) is None else {*_OWN, "restored"}
     if previous_of(service) is not None:
         own = {*own, "previous"}
+    if isinstance(getattr(service, "ordered_dicts", None), bool):
+        own = {*own, "ordered_dicts"}
     return {name: value for base in classes for name, value in vars(base).items() if not name.startswith("__") and name not in own}
 
 

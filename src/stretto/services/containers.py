@@ -25,6 +25,7 @@ from stretto.services.snapshot_view import CellPast, ContainerPast, ListPast, So
 from stretto.services.sorted_keys import OrderedKeys
 from stretto.services.undo_log import UNATTACHED, Container, insert
 from stretto.services.values import ValueType
+from stretto.services.values.mutable import MutableType
 
 keep_whole(__name__)
 
@@ -43,13 +44,18 @@ def _remove(container: Any, key: Any) -> None:
     container._take_back(key)
 
 
+def _value_type_of(container: Container, declared: Any, where: str, role: str) -> ValueType:
+    if hasattr(container, "_working"):
+        return MutableType(declared, where, role, ordered_dicts=container._working.ordered_dicts)
+    return ValueType(declared, where, role)
+
+
 class Map(Container, Generic[K, V]):
     """A mapping without order, the fastest mapping. Keys are bytes, str, int, bool, UUID, date, StrEnum, IntEnum, or tuples of these."""
 
     __slots__ = ("_exact_key", "_exact_value", "_items", "_key_type", "_value_type")
 
     _example = "bytes, int"
-    _type_class: type[ValueType] = ValueType
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -62,7 +68,7 @@ class Map(Container, Generic[K, V]):
     def _declare(self, where: str, *declared: Any) -> None:
         key, value = declared
         self._key_type = ValueType(key, where, "a key", key=True)
-        self._value_type = self._type_class(value, where, "a value")
+        self._value_type = _value_type_of(self, value, where, "a value")
         self._exact_key = self._key_type.exact
         self._exact_value = self._value_type.exact
 
@@ -414,15 +420,13 @@ class List(Container, Generic[V]):
 
     __slots__ = ("_items", "_type")
 
-    _type_class: type[ValueType] = ValueType
-
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
         self._type: ValueType = UNATTACHED
         self._items: list[V] = []
 
     def _declare(self, where: str, *declared: Any) -> None:
-        self._type = self._type_class(declared[0], where, "an item")
+        self._type = _value_type_of(self, declared[0], where, "an item")
 
     def __len__(self) -> int:
         return len(self._items)
@@ -515,7 +519,6 @@ class Cell(Container, Generic[V]):
     __slots__ = ("_type", "_value")
 
     _example = "int"
-    _type_class: type[ValueType] = ValueType
 
     def __init__(self, value: V, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -523,7 +526,7 @@ class Cell(Container, Generic[V]):
         self._value = value
 
     def _declare(self, where: str, *declared: Any) -> None:
-        self._type = self._type_class(declared[0], where, "the value")
+        self._type = _value_type_of(self, declared[0], where, "the value")
         self._value = self._type.accept(self._value)
 
     @property

@@ -28,6 +28,7 @@ from stretto.services.signatures import Mark, Method, methods_of
 from stretto.services.undo_log import Container, Journal
 from stretto.services.values import type_name
 from stretto.services.values.encoding import encode_event
+from stretto.services.values.ordered import encode_ordered_event, keeps_order
 from stretto.services.versions import (
     check_inherited_version,
     check_versions,
@@ -97,17 +98,17 @@ class ServiceContext:
         "time_ns",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, ordered_dicts: bool) -> None:
         self.journal: Journal = []
         self.containers: dict[str, Container] = {}
-        self.copies = WorkingCopies(self.journal)
+        self.copies = WorkingCopies(self.journal, ordered_dicts)
+        self.encode_event: Callable[[Any], bytes] = encode_ordered_event if ordered_dicts else encode_event
         self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
         self.is_initialized = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
         self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
-        self.encode_event: Callable[[Any], bytes] = encode_event
         self.random: Random | None = None
         self.cluster_version = 1  # the machine sets it after the service's `__init__`, whose effects must not depend on it
         self.memory_alarm = False
@@ -126,6 +127,9 @@ class Service:
     a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
     which is the active version inside an operation.
 
+    With `ordered_dicts = True`, dicts keep their order in arguments, results, stored values and events. Otherwise they are sorted by key. A
+    running service changes the option only in a new version with `previous`.
+
     A service without later versions may have a method or a container called `version` or `upgrade`. A `version` that is no `int`, such as
     "1.0", is an ordinary constant, and the service has version 1.
 
@@ -135,6 +139,7 @@ class Service:
 
     errors: ClassVar[tuple[type[ApplicationError], ...]] = ()
     version: ClassVar[int] = 1
+    ordered_dicts: ClassVar[bool]
 
     __stretto_methods__: ClassVar[dict[str, Method]] = {}
     __stretto_context__: ServiceContext
@@ -157,7 +162,7 @@ class Service:
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         service = super().__new__(cls)
-        object.__setattr__(service, "__stretto_context__", ServiceContext())
+        object.__setattr__(service, "__stretto_context__", ServiceContext(keeps_order(cls)))
         return service
 
     def __setattr__(self, name: str, value: Any) -> None:

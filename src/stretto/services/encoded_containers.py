@@ -32,10 +32,11 @@ keep_whole(__name__)
 class WorkingCopies:
     """The working copies of one service. They are tracked from its creation until `close`, and then within `run` and `tracking`."""
 
-    __slots__ = ("_journal", "copies", "is_open", "is_used", "on_write_back")
+    __slots__ = ("_journal", "copies", "is_open", "is_used", "on_write_back", "ordered_dicts")
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: Journal, ordered_dicts: bool) -> None:
         self._journal = journal
+        self.ordered_dicts = ordered_dicts
         self.copies: dict[tuple[int, Any], tuple[Any, Any, Any]] = {}
         """By the ID of a container and a key within it: the container, the location of the value, and the copy."""
         self.is_open = True
@@ -116,7 +117,6 @@ class Map(containers.Map[Any, Any]):
 
     __slots__ = ()
 
-    _type_class = MutableType
     _value_type: MutableType
 
     def __getitem__(self, key: Any) -> Any:
@@ -181,7 +181,6 @@ class List(containers.List[Any]):
 
     __slots__ = ()
 
-    _type_class = MutableType
     _type: MutableType
 
     def _item(self, index: int) -> Any:
@@ -270,7 +269,6 @@ class Cell(containers.Cell[Any]):
 
     __slots__ = ()
 
-    _type_class = MutableType
     _type: MutableType
 
     def _declare(self, where: str, *declared: Any) -> None:
@@ -300,6 +298,13 @@ class Cell(containers.Cell[Any]):
         self._value = self._type.restored(state)
 
     load = restore
+
+
+def mutable_type_of(container: Container) -> MutableType | None:
+    """The type of a container's values; None unless it keeps them encoded."""
+    if isinstance(container, Map):
+        return container._value_type
+    return container._type if isinstance(container, List | Cell) else None
 
 
 _VARIANTS: dict[type[Container], type[Container]] = {

@@ -69,7 +69,8 @@ class ServiceInstance:
         """See VersionedMachine."""
         methods = [method.signature() for method in self.methods.values() if has(version, method)]
         containers = [f"{type(each).__name__} {name}: {written(each.state_type())}" for name, each in self.containers_of(version).items()]
-        return tuple(sorted([f"service {self.name}", *methods, *containers]))
+        options = ["option ordered_dicts"] if self.context.copies.ordered_dicts else []
+        return tuple(sorted([f"service {self.name}", *options, *methods, *containers]))
 
     def snapshot(self, version: int) -> bytes:
         """Encode the version, and the contents of its containers by name."""

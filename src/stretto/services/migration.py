@@ -18,6 +18,7 @@ import msgspec
 from stretto.core.state_machine import encode
 from stretto.services.chunks import ServicePast, ServiceRefill
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
+from stretto.services.encoded_containers import mutable_type_of
 from stretto.services.failures import release_locals
 from stretto.services.instance import ServiceInstance
 from stretto.services.interruption import keep_whole
@@ -179,6 +180,9 @@ def _is_plain_map(container: Container) -> bool:
 
 
 def _can_move(source: Container, target: Container) -> bool:
+    stored, wanted = mutable_type_of(source), mutable_type_of(target)
+    if stored and wanted and stored.is_ordered != wanted.is_ordered:
+        return False  # the old bytes would differ from those of a replica that has loaded a checkpoint
     old, new = get_args(_declaration(source)), get_args(_declaration(target))
     return type(source) is type(target) and (old == new or (old[:-1] == new[:-1] and is_stored_alike(old[-1], new[-1])))
 

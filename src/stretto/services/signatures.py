@@ -15,7 +15,15 @@ from msgspec.inspect import AnyType, type_info
 
 from stretto.core.state_machine import encode
 from stretto.services.interruption import RUN
-from stretto.services.values.declared import check_replicable, has_dataclasses, has_dynamic_parts, has_fields, has_other_keys, parts_of
+from stretto.services.values.declared import (
+    check_replicable,
+    has_dataclasses,
+    has_dicts,
+    has_dynamic_parts,
+    has_fields,
+    has_other_keys,
+    parts_of,
+)
 from stretto.services.values.encoding import (
     check_models,
     decoder,
@@ -27,6 +35,7 @@ from stretto.services.values.encoding import (
     lost_fields,
 )
 from stretto.services.values.models import adapt
+from stretto.services.values.ordered import encode_ordered, encode_ordered_without_models, keeps_order
 from stretto.services.versions import previous_of, tag_of, written
 
 Runner: TypeAlias = Callable[[Any, Any], bytes]
@@ -152,7 +161,7 @@ def methods_of(service_class: type) -> dict[str, Method]:
         for name, member in vars(base).items():
             mark = getattr(member, "__stretto_mark__", None)
             if mark is not None:
-                methods[name] = _method(f"{base.__name__}.{name}", name, mark, member)
+                methods[name] = _method(f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
             elif name in methods:
                 raise TypeError(f"{base.__name__}.{name} replaces a {methods[name].where}; mark it @operation or @query too")
             elif isinstance(member, cached_property) or hasattr(member.fget if isinstance(member, property) else member, "cache_clear"):
@@ -174,7 +183,7 @@ class Mark:
     until: int | None
 
 
-def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> Method:
+def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ordered_dicts: bool) -> Method:
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{where}: an operation is an ordinary method, not async and not a generator")
     parameters, defaults, result_type = _signature(where, function)
@@ -188,7 +197,8 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
         decode_result = decoder(result_type)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
-    run, run_deep = _runners(name, mark, function, parameters, result_type, decode_result)
+    encode_result = _encoder(result_type, encode_any_result, ordered_dicts)
+    run, run_deep = _runners(name, mark, function, parameters, result_type, decode_result, encode_result)
     return Method(
         name=name,
         where=where,
@@ -203,16 +213,19 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
         run_deep=run_deep,
         code=function.__code__,
         has_fields=any(map(has_fields, parameters.values())),
-        encode_call=_encoder(call_type, encode_any),
+        encode_call=_encoder(call_type, encode_any, ordered_dicts),
         decode_call=decode_call,
         decode_result=decode_result,
     )
 
 
-def _encoder(declared: Any, for_other_keys: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+def _encoder(declared: Any, for_other_keys: Callable[[Any], bytes], ordered_dicts: bool) -> Callable[[Any], bytes]:
     """The encoder for a type. The choice is fixed for the types that stored logs may hold."""
     if any(isinstance(part, AnyType) for part in parts_of(type_info(declared))):
-        return partial(encode_with_any, decoder(declared))
+        encoders = (encode_ordered_without_models, encode_ordered) if ordered_dicts else (encode, encode_value)
+        return partial(encode_with_any, *encoders, decoder(declared))
+    if ordered_dicts and has_dicts(declared):
+        return encode_ordered
     if has_dynamic_parts(declared):
         return encode_value
     return for_other_keys if has_other_keys(declared) else encode
@@ -257,13 +270,19 @@ def restored_of(service_class: type) -> Callable[[Any], None] | None:
 
 
 def _runners(
-    name: str, mark: Mark, method: Callable[..., Any], parameters: Iterable[str], result_type: Any, decode: Callable[[bytes], Any]
+    name: str,
+    mark: Mark,
+    method: Callable[..., Any],
+    parameters: Iterable[str],
+    result_type: Any,
+    decode: Callable[[bytes], Any],
+    encode_result: Callable[[Any], bytes],
 ) -> tuple[Runner, Runner]:
     """Generate `Method.run` and `Method.run_deep`. Generated code saves every call a frame, and the unpacking of its arguments."""
     names = {
         "name": name,
         "method": method,
-        "encode": _encoder(result_type, encode_any_result),
+        "encode": encode_result,
         "decode": decode,
         "DecodeError": msgspec.DecodeError,
         "NIL": encode(None),

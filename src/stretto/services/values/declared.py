@@ -21,7 +21,7 @@ from stretto.core.state_machine import encode
 from stretto.services.interruption import keep_whole
 from stretto.services.undo_log import Container
 from stretto.services.values.encoding import decoder
-from stretto.services.values.models import adapt, expand
+from stretto.services.values.models import adapt, expand, is_model
 
 keep_whole(__name__)
 
@@ -188,6 +188,18 @@ def has_other_keys(declared: Any) -> bool:
     """Whether values of this type may hold dicts with keys that are no text, which need `encode_any`."""
     kinds = (part.key_type for part in parts_of(inspect.type_info(declared)) if isinstance(part, inspect.DictType))
     return not all(isinstance(kind, inspect.StrType) for kind in kinds)
+
+
+def has_dicts(declared: Any) -> bool:
+    """Whether values of this type may hold dicts, counting the extra fields of a model."""
+    return any(
+        isinstance(part, inspect.DictType | inspect.TypedDictType | inspect.AnyType) or _allows_extra(getattr(part, "cls", None))
+        for part in parts_of(inspect.type_info(declared))
+    )
+
+
+def _allows_extra(kind: Any) -> bool:
+    return is_model(kind) and kind.model_config.get("extra") == "allow"
 
 
 def has_fields(declared: Any) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 from stretto.core.state_machine import encode
 from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
 
-_SCALARS = frozenset((bool, int, str, bytes, float, type(None)))
+SCALARS = frozenset((bool, int, str, bytes, float, type(None)))
 _NATIVE = (bytes, bytearray, memoryview, datetime)
 _encode_as_is = msgspec.msgpack.Encoder().encode
 _encode_value = msgspec.msgpack.Encoder(order="deterministic", enc_hook=enc_hook).encode
@@ -71,11 +71,13 @@ def _parts(value: Any) -> dict[Any, Any]:
     return {field.name: getattr(value, field.name, None) for field in fields}
 
 
-def encode_with_any(decode: Callable[[bytes], Any], value: Any) -> bytes:
+def encode_with_any(
+    without_models: Callable[[Any], bytes], with_models: Callable[[Any], bytes], decode: Callable[[bytes], Any], value: Any
+) -> bytes:
     """Encode a call or a result whose type holds `Any`. A model in such a field arrives as its `model_dump()`, not in its stored form."""
     with suppress(TypeError):
-        return encode(value)  # it holds no model
-    encoded = encode_value(value)
+        return without_models(value)
+    encoded = with_models(value)
     try:
         arrived = decode(encoded)
     except msgspec.DecodeError:  # the caller checks the type, and reports this
@@ -85,14 +87,14 @@ def encode_with_any(decode: Callable[[bytes], Any], value: Any) -> bytes:
         dumped = model.model_dump()
         data.clear()
         data.update(dumped if isinstance(dumped, dict) else {"root": dumped})
-    return encode_value(arrived) if untyped else encoded
+    return with_models(arrived) if untyped else encoded
 
 
 def _untyped_models(given: Any, arrived: Any) -> Iterator[tuple[Any, dict[Any, Any]]]:
     """Yield each model, at any depth, that decoding has made a dict of, with that dict."""
     if is_model(type(given)) and isinstance(arrived, dict):
         yield given, arrived
-    elif nested := [(key, part) for key, part in _parts(given).items() if type(part) not in _SCALARS]:
+    elif nested := [(key, part) for key, part in _parts(given).items() if type(part) not in SCALARS]:
         by_key = {encode_value(key): part for key, part in _parts(arrived).items()}  # a key such as a UUID may have become text
         for key, part in nested:
             yield from _untyped_models(part, by_key.get(encode_value(key)))
@@ -130,7 +132,7 @@ def fill_dataclasses(value: Any) -> None:
 
     The default of a field with `init=False` stays on the class, and msgspec encodes only what the instance has.
     """
-    if type(value) in _SCALARS:
+    if type(value) in SCALARS:
         return
     if isinstance(value, dict):
         value = value.values()
@@ -146,7 +148,7 @@ def fill_dataclasses(value: Any) -> None:
     elif not isinstance(value, list | tuple | set | frozenset):
         return
     for part in value:
-        if type(part) not in _SCALARS:
+        if type(part) not in SCALARS:
             fill_dataclasses(part)
 
 

@@ -14,19 +14,24 @@ from msgspec import Raw, inspect
 
 from stretto.core.state_machine import encode
 from stretto.services.deep_stack import on_own_stack
-from stretto.services.values.declared import ValueType, has_dynamic_parts, has_other_keys, parts_of, type_name
+from stretto.services.values.declared import ValueType, has_dicts, has_dynamic_parts, has_other_keys, parts_of, type_name
 from stretto.services.values.encoding import encode_value
 from stretto.services.values.models import is_model
+from stretto.services.values.ordered import encode_ordered, encode_prepared
 
 
 class MutableType(ValueType):
     """The declared type of values that a container keeps encoded. A `Raw` appears in a snapshot exactly as the value itself would."""
 
-    __slots__ = ("_encode", "_has_strays")
+    __slots__ = ("_encode", "_encode_decoded", "_has_strays", "is_ordered")
 
-    def __init__(self, declared: Any, where: str, role: str) -> None:
+    def __init__(self, declared: Any, where: str, role: str, *, ordered_dicts: bool = False) -> None:
         super().__init__(declared, where, role)
-        self._encode = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode
+        self.is_ordered = ordered_dicts and has_dicts(self.declared)
+        """Whether values have the encoding of `stretto.services.values.ordered`."""
+        sorting = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode
+        self._encode = encode_ordered if self.is_ordered else sorting
+        self._encode_decoded = encode_prepared if self.is_ordered else sorting
         self._has_strays = _stray_finder(inspect.type_info(self.declared))
 
     def _check_immutable(self) -> None:
@@ -45,20 +50,21 @@ class MutableType(ValueType):
             if encoded == stored and not has_strays:
                 return None
             decoded = self.decode(data)
-            canonical = self._encode(decoded)  # a field of type float may have held an int
-            if canonical == data and not has_strays and decoded == value:
+            if self._encode_decoded(decoded) == data and not has_strays and decoded == value:
                 return encoded
             _check_same(value, decoded, "$")
+            canonical = self._encode(decoded)  # a field of type float may have held an int
         except (TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(f"{self._where}: {self._role} cannot be stored as {type_name(self.declared)}: {error}") from None
         return None if Raw(canonical) == stored else Raw(canonical)
 
     def restored(self, value: Any) -> Raw:
         """Encode a value that was decoded from a snapshot."""
+        encoder = encode_ordered if self.is_ordered else encode_value
         try:
-            return Raw(encode_value(value))
+            return Raw(encoder(value))
         except RecursionError:
-            return Raw(on_own_stack(encode_value, value))
+            return Raw(on_own_stack(encoder, value))
 
 
 def _stray_finder(info: inspect.Type) -> Callable[[Any], bool]:
