@@ -44,10 +44,10 @@ def test_signal_stops_the_replica_cleanly(processes: Start, number: signal.Signa
     child.join(60)
     assert child.exitcode == 0
     _, *lines = map(json.loads, cluster.log(0).read_text().splitlines())  # the first one is about --bootstrap
-    events = ["bootstrapping", "view entered", "cluster's time taken from the clocks", "replica started", "replica ends"]
-    assert [line["event"] for line in lines] == events
+    events = ["bootstrapping", "view entered", "cluster's time taken from the clocks", "replica started"]
+    assert [line["event"] for line in lines] == [*events, "view entered", "configured", "replica ends"]
     assert lines[3]["endpoint"] == f"127.0.0.1:{cluster.config.replicas[0].port}"
-    assert lines[4]["signal"] == number.name
+    assert lines[-1]["signal"] == number.name
     assert all(line["level"] == "info" and line["time_s"] > 1e9 for line in lines)
 
 
