@@ -14,11 +14,14 @@ change is recorded first, and its undo works at any such point of it, even after
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from itertools import islice, takewhile
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from itertools import chain, islice, takewhile
+from operator import eq
 from operator import index as as_index
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeAlias, TypeVar, overload
 
+from stretto.services.failures import UPGRADE_NOTE
+from stretto.services.gated_methods import gated, has_gated_methods
 from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import LARGE, PartedDict, enlarged
 from stretto.services.snapshot_view import CellPast, ContainerPast, ListPast, SortedPast, UnsortedPast
@@ -33,7 +36,13 @@ K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 
+Bound: TypeAlias = K | tuple[Any, ...]
+"""A key, or the first parts of one that is a tuple."""
+
 _MISSING: Any = object()
+
+_MAX_POPS = 4_096
+"""The size of a slice above which deleting it rebuilds the list: each `pop` moves all later items."""
 
 
 def _overwrite(container: Any, key: Any, value: Any) -> None:
@@ -51,7 +60,10 @@ def _value_type_of(container: Container, declared: Any, where: str, role: str) -
 
 
 class Map(Container, Generic[K, V]):
-    """A mapping without order, the fastest mapping. Keys are bytes, str, int, bool, UUID, date, StrEnum, IntEnum, or tuples of these."""
+    """A mapping without order, the fastest mapping.
+
+    Keys are bytes, str, int, bool, UUID, date, datetime with a zone, StrEnum, IntEnum, or tuples of these.
+    """
 
     __slots__ = ("_exact_key", "_exact_value", "_items", "_key_type", "_value_type")
 
@@ -147,6 +159,22 @@ class Map(Container, Generic[K, V]):
         if key not in self._items:
             self[key] = default
         return self[key]
+
+    @gated
+    def update(self, other: Mapping[K, V] | SortedMap[K, V] | Iterable[tuple[K, V]] = (), /, **named: V) -> None:
+        """Set the keys of a mapping, of pairs, and of the keyword arguments."""
+        source: Any = other
+        pairs: dict[Any, V] = dict(source, **named)
+        for key, value in pairs.items():
+            self[key] = value
+
+    @gated
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Map | Mapping):
+            return NotImplemented
+        return len(self) == len(other) and all(key in other and self[key] == other[key] for key in sorted(self._items))
+
+    __hash__ = Container.__hash__
 
     def clear(self) -> None:
         """Remove everything."""
@@ -245,18 +273,20 @@ class SortedMap(Map[K, V], Generic[K, V]):
         """Return the pair with the greatest key; None if the map is empty."""
         return next(iter(self.range(limit=1, reverse=True)), None)
 
-    def range(self, start: K | None = None, stop: K | None = None, *, limit: int | None = None, reverse: bool = False) -> list[tuple[K, V]]:
+    def range(
+        self, start: Bound[K] | None = None, stop: Bound[K] | None = None, *, limit: int | None = None, reverse: bool = False
+    ) -> list[tuple[K, V]]:
         """Return the first `limit` pairs with `start` <= key < `stop`, in ascending order, or with `reverse` in descending order."""
         _check(self._key_type, start, stop, limit)
         keys = islice(self._order.span(start, stop, reverse), limit) if reverse else self._order.first(limit, start, stop)
         return [(key, self._items[key]) for key in keys]
 
-    def count(self, start: K | None = None, stop: K | None = None) -> int:
+    def count(self, start: Bound[K] | None = None, stop: Bound[K] | None = None) -> int:
         """Return the number of keys with `start` <= key < `stop`, without visiting each one."""
         _check(self._key_type, start, stop, None)
         return self._order.count(start, stop)
 
-    def prefix(self, prefix: K, *, limit: int | None = None) -> list[tuple[K, V]]:
+    def prefix(self, prefix: Bound[K], *, limit: int | None = None) -> list[tuple[K, V]]:
         """Return the first `limit` pairs whose key (bytes, str or a tuple) begins with `prefix`, in order."""
         self._key_type.check_bound(prefix)
         return [(key, self._items[key]) for key in _prefix(self._order, prefix, limit)]
@@ -339,6 +369,27 @@ class SortedSet(Container, Generic[K]):
             self._record((insert, self, member, None))
             self._remove(member)
 
+    @gated
+    def remove(self, member: K) -> None:
+        """Remove `member`. Raises KeyError if it is missing."""
+        if member not in self:
+            raise KeyError(member)
+        self.discard(member)
+
+    @gated
+    def update(self, *others: Iterable[K]) -> None:
+        """Add all members of the `others`."""
+        for member in chain(*others):
+            self.add(member)
+
+    @gated
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, SortedSet | Set):
+            return NotImplemented
+        return len(self) == len(other) and all(member in other for member in self)
+
+    __hash__ = Container.__hash__
+
     def _insert(self, member: K, value: None) -> None:
         self._items[member] = value
         self._order.add(member)
@@ -352,19 +403,21 @@ class SortedSet(Container, Generic[K]):
         del self._items[member]
         self._order.remove(member)
 
-    def range(self, start: K | None = None, stop: K | None = None, *, limit: int | None = None, reverse: bool = False) -> list[K]:
+    def range(
+        self, start: Bound[K] | None = None, stop: Bound[K] | None = None, *, limit: int | None = None, reverse: bool = False
+    ) -> list[K]:
         """Return the first `limit` members with `start` <= member < `stop`, in ascending order, or with `reverse` in descending order."""
         _check(self._type, start, stop, limit)
         if reverse:
             return list(islice(self._order.span(start, stop, reverse), limit))
         return self._order.first(limit, start, stop)
 
-    def count(self, start: K | None = None, stop: K | None = None) -> int:
+    def count(self, start: Bound[K] | None = None, stop: Bound[K] | None = None) -> int:
         """Return the number of members with `start` <= member < `stop`, without visiting each one."""
         _check(self._type, start, stop, None)
         return self._order.count(start, stop)
 
-    def prefix(self, prefix: K, *, limit: int | None = None) -> list[K]:
+    def prefix(self, prefix: Bound[K], *, limit: int | None = None) -> list[K]:
         """Return the first `limit` members (bytes, str or tuples) that begin with `prefix`, in order."""
         self._type.check_bound(prefix)
         return list(_prefix(self._order, prefix, limit))
@@ -453,8 +506,28 @@ class List(Container, Generic[V]):
         self._record((_set_item, self, index, self._items[index]))
         self._items[index] = value
 
-    def __delitem__(self, index: int) -> None:
-        self.pop(index)
+    def __delitem__(self, index: int | slice) -> None:
+        if not isinstance(index, slice):
+            self.pop(index)
+        elif not has_gated_methods(self):
+            error = TypeError("'slice' object cannot be interpreted as an integer")
+            error.add_note(UPGRADE_NOTE)
+            raise error
+        elif len(removed := range(len(self))[index]) <= _MAX_POPS:
+            for position in sorted(removed, reverse=True):
+                self.pop(position)
+        else:
+            kept = [self[position] for position in range(len(self)) if position not in removed]
+            self.clear()
+            self.extend(kept)
+
+    @gated
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, List | list):
+            return NotImplemented
+        return len(self) == len(other) and all(map(eq, self, other))  # unlike `list`, without identity, which a restart changes
+
+    __hash__ = Container.__hash__
 
     def append(self, value: V) -> None:
         """Add `value` at the end."""
@@ -485,6 +558,18 @@ class List(Container, Generic[V]):
     def index(self, value: V) -> int:
         """Return the index of the first item equal to `value`. Raises ValueError if there is none."""
         return self._items.index(value)
+
+    @gated
+    def remove(self, value: V) -> None:
+        """Remove the first item equal to `value`. Raises ValueError if there is none."""
+        self.pop(self.index(value))
+
+    @gated
+    def sort(self, *, key: Callable[[V], Any] | None = None, reverse: bool = False) -> None:
+        """Sort the items in place, and keep equal ones in their order."""
+        items: list[Any] = self[:]
+        for index, value in enumerate(sorted(items, key=key, reverse=reverse)):
+            self[index] = value
 
     def clear(self) -> None:
         """Remove everything."""

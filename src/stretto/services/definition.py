@@ -177,6 +177,7 @@ class Service:
             context.copies.attach(value, where)
             check_versions(where, code_version(type(self)), value.since, value.until)
             context.containers[name] = value
+            value._service_context = context
         elif isinstance(kind := get_origin(value) or value, type) and issubclass(kind, Container):
             raise TypeError(f"{where} is a type, and no container yet; write it with parentheses: {type_name(value)}()")
         elif isinstance(value, (MutableMapping, MutableSequence, MutableSet, bytearray)):

@@ -28,6 +28,9 @@ _MAX_TEXT_BYTES = LARGE - 64
 reference, which would carry its size.
 """
 
+UPGRADE_NOTE = "this needs a later cluster version: run stretto upgrade --cluster"
+"""A note on an error whose own text must stay as it is, since a service may catch the error and use that."""
+
 _ADDRESS = re.compile(r"0x[0-9a-f]{6,}")
 
 _OWN_PACKAGES = ("stretto.services", "stretto.core")
@@ -102,6 +105,8 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
         name = UNCOMPARED_FAILURE
         shown = _ADDRESS.sub("0x...", text)
         text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({location})" if location else "")
+        if type(error) in (AttributeError, TypeError) and getattr(error, "__notes__", None) == [UPGRADE_NOTE]:
+            text += f"; {UPGRADE_NOTE}"
     max_bytes = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
     return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:max_bytes].decode("utf-8", "ignore")))
 

@@ -25,7 +25,7 @@ from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import map_values
 from stretto.services.signatures import Method
 from stretto.services.undo_log import Container, Journal, roll_back
-from stretto.services.values import decoder
+from stretto.services.values import ValueType, decoder
 from stretto.services.values.evolution import (
     check_new_fields,
     check_same_meaning,
@@ -196,9 +196,18 @@ def _convert(source: Container, target: Container, where: str) -> None:
         state = decoder(target.state_type())(encode(source.state()))
     except msgspec.DecodeError as error:
         raise TypeError(f"{where} does not fit its new type: {error}; add a default, or fill a new container in upgrade") from None
-    if isinstance(target, Map | SortedSet) and len(dict(state) if isinstance(target, Map) else set(state)) < len(state):
-        raise TypeError(f"{where}: several keys become equal in their new type; fill a new container in upgrade")
+    if isinstance(target, Map):
+        _check_keys([key for key, _ in state], target._key_type, where)
+    elif isinstance(target, SortedSet):
+        _check_keys(state, target._type, where)
     target.restore(state)
+
+
+def _check_keys(keys: list[Any], key_type: ValueType, where: str) -> None:
+    if len(set(keys)) < len(keys):
+        raise TypeError(f"{where}: several keys become equal in their new type; fill a new container in upgrade")
+    for key in keys:
+        key_type.check_bound(key)  # text may have become a datetime without a zone
 
 
 def _convert_values(source: Map[Any, Any], target: Map[Any, Any]) -> None:
@@ -218,11 +227,13 @@ def _convert_values(source: Map[Any, Any], target: Map[Any, Any]) -> None:
 
 def _new_copy(old: ServiceInstance, name: str) -> Container:
     """A container that can hold a copy of an old one. A Map becomes a SortedMap, since `upgrade` must be able to visit its items."""
-    if not _is_plain_map(old.containers[name]):
-        return old.new_containers()[name]
-    kind: Any = SortedMap
-    copy: Container = kind[get_args(_declaration(old.containers[name]))]()
-    old.context.copies.attach(copy, f"{old.name}.{name}")
+    if _is_plain_map(old.containers[name]):
+        kind: Any = SortedMap
+        copy: Container = kind[get_args(_declaration(old.containers[name]))]()
+        old.context.copies.attach(copy, f"{old.name}.{name}")
+    else:
+        copy = old.new_containers()[name]
+    copy._service_context = old.context
     return copy
 
 

@@ -52,7 +52,7 @@ class Container:
     `since`, `until`: the versions of its service that have it, from `since` on and before `until`; None: all later ones.
     """
 
-    __slots__ = ("__orig_class__", "_record", "_where", "_working", "since", "until")
+    __slots__ = ("__orig_class__", "_record", "_service_context", "_where", "_working", "since", "until")
 
     _example = "bytes"
 
@@ -64,6 +64,7 @@ class Container:
         self.until = until
         self._record: Callable[[Step], None] = UNATTACHED.accept
         self._where = ""
+        self._service_context: Any = None
 
     def attach(self, where: str, journal: Journal) -> None:
         """Attach this container to the service that owns `journal`, as `where`. Raises TypeError if its types are not allowed."""

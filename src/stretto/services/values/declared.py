@@ -8,8 +8,9 @@ place, so a mutable value is kept encoded; see `stretto.services.values.mutable`
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterator
-from datetime import date
+from collections.abc import Callable, Iterator
+from datetime import UTC, date, datetime
+from functools import partial
 from itertools import repeat
 from typing import Any, get_origin
 from uuid import UUID
@@ -51,6 +52,7 @@ _EXAMPLE_KEYS = {
     inspect.BytesType: b"",
     inspect.UUIDType: UUID(int=0),
     inspect.DateType: date.min,
+    inspect.DateTimeType: datetime(1970, 1, 1, tzinfo=UTC),
 }
 _PLAIN = frozenset((bool, int, str, bytes))
 _MAX_PARTS = 8
@@ -89,6 +91,8 @@ class ValueType:
         check_replicable(declared, where)
         self._check_immutable()
         self.decode = decoder(declared)
+        if key and any(isinstance(part, inspect.DateTimeType) for part in parts_of(info)):
+            self.decode = partial(_decode_aware, self.decode, self._example)
 
     def _check_immutable(self) -> None:
         if is_mutable_type(self.declared, self._where):
@@ -121,6 +125,14 @@ class ValueType:
                 raise TypeError(f"{self._where}: {bound!r} cannot be compared with keys, which are {type_name(self.declared)}")
             if kind in _PLAIN or (type(bound) is tuple and len(bound) <= _MAX_PARTS and _PLAIN.issuperset(map(type, bound))):
                 self._ordered.add(kind)
+
+
+def _decode_aware(decode: Callable[[Any], Any], example: Any, data: Any) -> Any:
+    """Decode a key that holds times. A naive one could not be sorted among the others."""
+    key = decode(data)
+    if not _is_comparable(key, example):
+        raise ValueError("a datetime in a key needs a time zone")
+    return key
 
 
 def _example(info: inspect.Type) -> Any:
@@ -239,7 +251,7 @@ def _check_ordered(info: inspect.Type, declared: Any, where: str) -> None:
             if not issubclass(part.cls, int | str):
                 raise TypeError(f"{where}: {part.cls.__name__} is no key, since its members have no order; make it a StrEnum or an IntEnum")
         elif not isinstance(part, (*_EXAMPLE_KEYS, inspect.TupleType, inspect.VarTupleType)):
-            allowed = "bytes, str, int, bool, UUID, date, a StrEnum, an IntEnum, or a tuple of these"
+            allowed = "bytes, str, int, bool, UUID, date, datetime, a StrEnum, an IntEnum, or a tuple of these"
             raise TypeError(f"{where}: {type_name(declared)} is no key; a key is {allowed}")
 
 

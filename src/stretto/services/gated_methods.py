@@ -1,0 +1,52 @@
+"""The methods that containers have from cluster version 2 on. A logged call that failed for lack of one must fail again in a replay."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from types import MethodType
+from typing import Any, TypeVar, cast
+
+from stretto.services.failures import UPGRADE_NOTE, logger
+from stretto.services.undo_log import Container
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def has_gated_methods(container: Container) -> bool:
+    """Whether the container has these methods. It always does in `__init__`, which is not logged."""
+    context = container._service_context
+    return context is None or not context.is_initialized or context.cluster_version >= 2
+
+
+def gated(method: F) -> F:
+    """Mark a container's method as missing in cluster version 1, even for `hasattr`."""
+    return cast(F, _GatedMethod(method))
+
+
+class _GatedMethod:
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+        self.__doc__ = method.__doc__
+
+    def __set_name__(self, owner: Any, name: str) -> None:
+        self._owner, self._name = owner, name
+
+    def __get__(self, container: Container | None, kind: Any = None) -> Any:
+        if container is None:
+            return self._method
+        if has_gated_methods(container):
+            return MethodType(self._method, container)
+        if self._name == "__eq__":
+            _log_comparison(container._where)
+        if inherited := getattr(super(self._owner, container), self._name, None):  # from `object`, or from a mixin of a subclass
+            return inherited
+        error = AttributeError(f"{type(container).__name__!r} object has no attribute {self._name!r}")
+        error.add_note(UPGRADE_NOTE)
+        raise error
+
+
+@cache
+def _log_comparison(where: str) -> None:
+    """Log once. A warning could be turned into an exception, which would change the call's outcome."""
+    logger.warning("container compared by identity", extra={"details": {"container": where, "remedy": "run stretto upgrade --cluster"}})
