@@ -226,7 +226,7 @@ def _pipeline_or(default: int, limits: Limits) -> int:
 
 # Programs compute with this attribute, so it reads as an integer. The field itself stays None until it is set, in copies and encodings
 # too: the default depends on the durability, which `Limits` does not know. `msgspec.structs.asdict` shows the field.
-Limits.pipeline = property(partial(_pipeline_or, _DEFAULT_PIPELINE["memory"]))  # type: ignore[assignment, misc]
+Limits.pipeline = property(partial(_pipeline_or, _DEFAULT_PIPELINE["memory"]))  # type: ignore[assignment]
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
