@@ -9,6 +9,7 @@ import pytest
 from oracle import Connection
 
 from stretto.core.config import ClusterConfig
+from stretto.core.errors import RequestTimeout
 from stretto.redis.gateway.server import Gateway
 from stretto.runtime.net.users import with_password
 from support.resp import Transport
@@ -134,3 +135,24 @@ def test_a_client_is_not_listed_as_blocked_before_the_cluster_has_seen_its_comma
     at_once(client, (reader, b"XREAD BLOCK 0 STREAMS log $".split()), (admin, [b"UNWATCH"], [b"CLIENT", b"LIST"]))
     admin.reply()
     assert b"flags=b" not in admin.reply()[1]
+
+
+@pytest.mark.parametrize("first", [b"SET key first", b"MULTI\r\nSET key first\r\nEXEC"])
+def test_later_commands_of_a_connection_are_not_sent_after_a_timeout(first):
+    """The write that timed out may still arrive, and would then take effect after them."""
+
+    async def scenario():
+        calls, transport = {}, Transport()
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.update({operation: done}))
+        client = Gateway(host, None, ClusterConfig(()), with_password(None)).new_client()
+        client.connection_made(transport)
+        for command in (first, b"SET key second"):
+            client.data_received(command + b"\r\n")
+            await asyncio.sleep(0)
+        (done,) = calls.values()
+        done(RequestTimeout("no reply"))
+        await asyncio.sleep(0.01)
+        assert not any(b"second" in operation for operation in calls)
+        assert not transport.is_open
+
+    asyncio.run(scenario())
