@@ -237,33 +237,41 @@ def test_the_send_window_grows_with_the_acknowledged_bytes() -> None:
     late = ask(more[0].place, 200)
     assert late[0].place == more[0].place, "it was sent so long ago that it is lost"
 
-    put(stage, client, 1)
-    r0.transfer._paused_until_ns = r0.now_ns() + MS  # no time passes here while it reads
-    r0.on_message(2, FetchCheckpoint(0, b"", b"", 40))
-    assert r0.transfer.given[2].is_due, "it rests, since it has had an operation"
-    assert "give" in stage.ports[0].timers
-    stage.run(2 * MS)
-    assert not r0.transfer.given[2].is_due
 
-
-@pytest.mark.parametrize(("took_ms", "rests_ms"), [(1, 3), (100, 15)])
-def test_a_sender_has_more_time_for_its_operations_than_for_chunks(took_ms: int, rests_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three times as long as the last chunk has taken. If that was very long, other processes had the processor."""
+@pytest.fixture
+def preparing(monkeypatch):
+    """A stage whose checkpoints never finish their preparation, and the position of each step of it. A step takes 1 ms."""
     stage, (r0, *_), client = stage_of(3)
     put(stage, client, 2 * INTERVAL)
-    read = Checkpoints.read
+    steps = []
 
-    def slow(checkpoints, who, *args):
-        stage.now_ns += took_ms * MS
-        return read(checkpoints, who, *args)
+    def prepare(checkpoints, who, checkpoint, *_):
+        checkpoints.readers[who] = checkpoint
+        stage.now_ns += MS
+        steps.append(checkpoint.position)
 
-    monkeypatch.setattr(Checkpoints, "read", slow)
-    r0.on_message(2, FetchCheckpoint(0, b"", b"", 40))
     stage.call(client, KV.encode("put", (b"key", b"x")))
-    stage.deliver(Request, to=0)
-    r0.on_message(1, FetchCheckpoint(0, b"", b"", 40))
-    assert [flight.destination for flight in stage.waiting(CheckpointChunk)] == [2]
-    assert stage.ports[0].timers["give"] == stage.now_ns + rests_ms * MS
+    stage.run(50 * MS)
+    monkeypatch.setattr(Checkpoints, "read", prepare)
+    r0.on_message(2, Fetch(1, r0.state.committed))
+    return stage, steps
+
+
+@pytest.mark.parametrize(("busy_ms", "reads_ms"), [(0, 1), (20, 20), (900, 100)])
+def test_a_sender_reads_for_as_long_as_other_work_has_taken(preparing, busy_ms, reads_ms):
+    stage, steps = preparing
+    steps.clear()
+    stage.now_ns += busy_ms * MS
+    stage.fire(0, "give")
+    assert len(steps) == reads_ms
+
+
+def test_a_repeated_request_does_not_prepare_a_newer_checkpoint(preparing):
+    stage, steps = preparing
+    r0 = stage.replicas[0]
+    r0.state.request_checkpoint(r0.state.committed)
+    r0.on_message(2, Fetch(1, r0.state.committed))
+    assert steps[0] == steps[1] < r0.state.checkpoint.position
 
 
 def test_a_replica_commits_what_it_has_missed_as_it_executes_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,6 +30,9 @@ since the votes of a view change have all of them. The request that crosses it m
 MAX_SLICES_AHEAD = 10
 """The slices of a backlog that may be uncommitted. Without this limit, the backlog would move to the sockets of slower followers."""
 
+_WORK_PER_PAUSE = 3
+"""Flow control: while any follower lags by more than those slices, the leader pauses for a quarter of its time, so that it catches up."""
+
 NEXT_ITERATION_NS = 1
 """The delay of a timer that fires once the host has sent and received. With 0, it would fire within the burst."""
 
@@ -57,6 +60,12 @@ class Admission(Part):
         """The time that operations have taken in this slice. `_normal_case.c` adds to it too."""
         self.query_ns = 0
         """The part of `executed_ns` that queries have taken."""
+        self.logged_ns = 0
+        """The time that log entries have taken in all earlier slices."""
+        self.slice_listeners: list[Callable[[], None]] = []
+        """Called when a slice begins, before the backlog is served."""
+        self.follower_lacks: Callable[[int], bool] | None = None
+        """Whether we lead, and a responsive follower has not acknowledged a position. None if followers acknowledge nothing."""
         self._has_timer = False
         self._slice_ends: deque[int] = deque(maxlen=MAX_SLICES_AHEAD)  # the log's last position after each recent slice of the backlog
         self._delay = QueueDelay(self.port)
@@ -97,6 +106,7 @@ class Admission(Part):
         self.charge(duration_ns)
 
     def _reset_slice(self) -> None:
+        self.logged_ns += self.executed_ns - self.query_ns
         self.executed_ns, self.query_ns, self._has_timer = 0, 0, False
 
     def _set_timer(self, delay_ns: int) -> None:
@@ -121,10 +131,14 @@ class Admission(Part):
     def on_timer(self) -> None:
         """Begin the next slice, and spend it on the backlog unless commits lag."""
         self._reset_slice()
+        for listener in self.slice_listeners:
+            listener()
         if not self.has_backlog:
             return
         if not self.pending or not self.group.accepting:  # the end of a repair accepts the pending requests
             self._end_backlog()
+        elif self.is_slice_over():
+            self._wait(NEXT_ITERATION_NS)
         elif self._awaits_commits():
             self._wait(self._interval_ns)
         else:
@@ -134,14 +148,18 @@ class Admission(Part):
         state, ends = self.state, self._slice_ends
         return self.is_log_full() or (len(ends) == MAX_SLICES_AHEAD and state.committed < min(ends[0], state.log.last))
 
+    def _follower_lags(self) -> bool:
+        return len(self._slice_ends) == MAX_SLICES_AHEAD and self.follower_lacks is not None and self.follower_lacks(self._slice_ends[0])
+
     def _serve(self) -> None:
         """Accept pending requests until admission closes. Each is tried once, since a protocol may keep it pending."""
         self.has_backlog = False
+        pauses = self._follower_lags()  # ask now: after a long request, every follower looks silent
         for request in self.pending.in_turn():
             self.pending.accept(request)
             if self.pending and not self.is_open():
                 self._end_slice()
-                self._wait(NEXT_ITERATION_NS)
+                self._wait(NEXT_ITERATION_NS + (self.executed_ns // _WORK_PER_PAUSE if pauses else 0))
                 return
         self._end_backlog()
 
@@ -168,7 +186,7 @@ class Admission(Part):
         return {"queued_requests": len(self.pending) if self.has_backlog else 0, "queue_delay_ns": self._delay.recent_ns()}
 
     def snapshot(self) -> Any:
-        return [self.has_backlog, self.executed_ns, self.query_ns, self._has_timer, list(self._slice_ends)]
+        return [self.has_backlog, self.executed_ns, self.query_ns, self.logged_ns, self._has_timer, list(self._slice_ends)]
 
     def check_invariants(self) -> None:
         assert self._has_timer or not (self.has_backlog or self.is_slice_over()), "no timer will reopen admission"

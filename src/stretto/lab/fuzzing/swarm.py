@@ -168,9 +168,20 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
     load = Random(f"overload/{seed}")
     if load.random() < (0 if fixed.faults else _SHARE_OF_OVERLOAD) or fixed.overload:
         spec = _overloaded(spec, load, fixed.operations)
+        if load.random() < 0.5:
+            spec = _with_short_intervals(spec)
     elif not fixed.faults and (stream := Random(f"far/{seed}")).random() < _SHARE_OF_UNEQUAL_DELAYS:
         spec = _with_far_replicas(spec, stream)
     return spec
+
+
+def _with_short_intervals(spec: SimulationSpec) -> SimulationSpec:
+    """A copy of an overloaded run that takes many checkpoints by execution time, and few others. They count in sync intervals."""
+    return msgspec.structs.replace(
+        spec,
+        timeouts=msgspec.structs.replace(spec.timeouts, sync_interval_ms=round(spec.timeouts.sync_interval_ms / 5, 3)),
+        limits=msgspec.structs.replace(spec.limits, checkpoint_operations=max(spec.limits.checkpoint_operations, spec.operations // 2)),
+    )
 
 
 def _with_far_replicas(spec: SimulationSpec, random: Random) -> SimulationSpec:

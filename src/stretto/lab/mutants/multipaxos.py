@@ -57,8 +57,8 @@ MUTANTS = (
         "multipaxos-prepare-across-a-gap",
         "A follower applies a Prepare only when it has all entries before it",
         _LEADER_LOG,
-        "        if message.first > self.matched + 1:\n",
-        "        if False:\n",
+        "if message.first > self.matched + 1 or",
+        "if",
         network(3, *_PLAIN),
     ),
     Mutant(

@@ -265,12 +265,15 @@ class Simulation:
         return [machine.address for machine in running if machine.node.state.committed < self._logs.committed or not in_service(machine)]
 
     def _undetected(self) -> list[Address]:
-        """The replicas with damaged state that have taken a checkpoint of it, and have not noticed by that."""
+        """The replicas with damaged state that have taken a checkpoint of it for comparison, and have not noticed by that."""
         damaged = ((address, since, self._replicas[address].node.state) for address, since in self.lifecycle.damaged.items())
         return [
             address
             for address, since, state in damaged
-            if state.checkpoint is not None and state.checkpoint.position > since and self._logs.differs(address)
+            if state.checkpoint is not None
+            and state.checkpoint.is_read
+            and state.checkpoint.position > since
+            and self._logs.differs(address)
         ]
 
     def _awaits_newer_version(self) -> bool:

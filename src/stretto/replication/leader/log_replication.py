@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from stretto.core.node import Address, Message
+from stretto.replication.admission import Admission
 from stretto.replication.group import Status
 from stretto.replication.leader.forwarding import Forwarding
 from stretto.replication.messages import (
@@ -37,7 +38,7 @@ from stretto.replication.views.merge import hash_after
 from stretto.replication.views.view_change import ViewChange
 
 MAX_OUT_OF_ORDER = 1_000
-"""The number of Prepares that a follower keeps until those before them have arrived."""
+"""The number of Prepares that a follower keeps until those before them have been executed."""
 
 _MAX_QUEUED_NS = 750_000_000
 """The longest time that a large Prepare is assumed to wait behind earlier ones: `transfer_ns` of a stream's full queue."""
@@ -82,7 +83,7 @@ class LeaderLog(Part):
 
     - `matched`: up to this position, its log is known to be that of the last view's leader. It never goes down within a view. The entries
       after it are in the follower's own order.
-    - `out_of_order`: Prepares that have arrived before an earlier one, by their first position.
+    - `out_of_order`: Prepares that have arrived before an earlier one, or wait for a time slice, by their first position.
     - `announced`: the highest position that the leader has announced, and the leader's hash there, if that is known.
     - `diverged`: whether it has had requests in another order than the leader since its last PrepareOk.
 
@@ -109,6 +110,9 @@ class LeaderLog(Part):
         super().__init__(shared)
         config = shared.config
         self.pending = shared.pending
+        self.admission = shared.find(Admission)
+        self.admission.follower_lacks = self._follower_lacks
+        self.admission.slice_listeners.append(self._on_slice)
         self.transfer = transfer
         self.detector = detector
         self.view_change = view_change
@@ -128,6 +132,7 @@ class LeaderLog(Part):
         self._in_transit: dict[int, int] = {}  # by first position, until when each large Prepare may be on its way
         self._waits_for_gap = False
         self._interval_ns = config.timeouts.ns("sync_interval")
+        self._silence_ns = config.timeouts.ns("leader_timeout")
         self._backoff = Backoff(config.timeouts.ns("sync_patience"))
         self._max_bytes = config.limits.max_transfer_bytes
         self.handlers = {
@@ -224,10 +229,16 @@ class LeaderLog(Part):
             self.acknowledged[source] = message.position
             if message.position > self.state.committed:
                 self._commit_what_a_majority_has()
+            elif self.transfer.prefers_checkpoint(source, message.position + 1):
+                self._offer_checkpoint(source)
         self.view_change.note_entered(source, incarnation)
         self.events.acknowledged(message.diverged)
         self.events.responded(source, message.position)
         return None
+
+    def _follower_lacks(self, position: int) -> bool:
+        since_ns = self.port.now_ns - self._silence_ns
+        return any(last < position and self.detector.heard_since(follower, since_ns) for follower, last in self.acknowledged.items())
 
     def _commit_alone(self) -> None:
         """In a group of one, commit without acknowledgements: the leader alone is a majority."""
@@ -271,13 +282,16 @@ class LeaderLog(Part):
 
     def send_log(self, follower: Address, first: int) -> None:
         """Send a follower our log from position `first` on, or as much of it as one message carries."""
-        group, state, log = self.group, self.state, self.state.log
+        log = self.state.log
         if first > log.last:
-            return group.ignore("asks for a log that is not here")
-        if first <= log.start:
-            summary = log.hash_at(state.committed)
-            return self.port.send(follower, EntriesCompacted(group.incarnations, group.view, state.committed, summary))
+            return self.group.ignore("asks for a log that is not here")
+        if first <= log.start or self.transfer.prefers_checkpoint(follower, first):
+            return self._offer_checkpoint(follower)
         return self.port.send(follower, self._prepare(first, log.chunk(first, log.last, self._max_bytes)))
+
+    def _offer_checkpoint(self, follower: Address) -> None:
+        group, committed = self.group, self.state.committed
+        self.port.send(follower, EntriesCompacted(group.incarnations, group.view, committed, self.state.log.hash_at(committed)))
 
     # The follower's part
 
@@ -289,8 +303,8 @@ class LeaderLog(Part):
                 last = message.first + len(message.entries) - 1
                 self.events.matched(message.first, min(last, self.matched), True)
         self._compare(message.first - 1, message.previous_hash, is_awaited=message.slow_path)
-        if message.first > self.matched + 1:
-            if len(self.out_of_order) < MAX_OUT_OF_ORDER:
+        if message.first > self.matched + 1 or self.admission.is_slice_over():
+            if len(self.out_of_order) < MAX_OUT_OF_ORDER or message.first == self.matched + 1:
                 self.out_of_order[message.first] = message
             self._expect(message.first, _UNKNOWN)
             return
@@ -310,6 +324,7 @@ class LeaderLog(Part):
         if self._matched < self.state.committed and not self._continues_our_log(message):
             self.group.ignore("entries that a later view has replaced")
             return
+        began_ns = self.admission.read_clock()
         while True:
             new = message.entries[self.matched + 1 - message.first :]
             part = new[: self.state.affordable(len(new))]
@@ -317,6 +332,7 @@ class LeaderLog(Part):
             if len(part) == len(new):
                 break
             self._learn_commit(message.committed)
+        self.admission.charge(self.admission.read_clock() - began_ns)
         if self.pending and not self.slow_path:
             self.pending.accept_all()
             self.forwarding.compare(self.matched)
@@ -347,9 +363,20 @@ class LeaderLog(Part):
             self._match(last, is_awaited=True)
 
     def _take_over_what_follows(self) -> None:
-        """Take over the entries that arrived out of order and now follow the matched ones."""
-        while self.out_of_order and (first := min(self.out_of_order)) <= self.matched + 1:
-            self._take_over(self.out_of_order.pop(first))
+        """Take over the waiting Prepares that now follow the matched entries, until the time slice is over."""
+        while self._has_next_prepare() and not self.admission.is_slice_over():
+            self._take_over(self.out_of_order.pop(min(self.out_of_order)))
+
+    def _has_next_prepare(self) -> bool:
+        return bool(self.out_of_order) and min(self.out_of_order) <= self.matched + 1
+
+    def _on_slice(self) -> None:
+        """Continue with the waiting Prepares. Between slices, a follower that lags sees a view change or the offer of a checkpoint."""
+        if self.group.accepting and self._has_next_prepare():
+            committed = self.out_of_order[max(self.out_of_order)].committed
+            self._take_over_what_follows()
+            self._learn_commit(committed)
+            self._acknowledge()
 
     def _match(self, position: int, is_awaited: bool) -> None:
         first, self._matched = self.matched + 1, position
@@ -399,7 +426,7 @@ class LeaderLog(Part):
         group = self.group
         self._waits_for_gap = False
         self._compare(*self.announced, is_awaited=False)
-        if self.announced[0] > self.matched:
+        if self.announced[0] > self.matched and not self._has_next_prepare():
             self.port.send(group.leader, GetLog(group.incarnations, group.view, self.matched + 1))
 
     def on_commit(self, source: Address, message: Commit) -> None:

@@ -23,6 +23,9 @@ _SHARE = 5
 
 _PAUSE_NS = 100_000
 
+_MAX_STEPS_NS = 20_000_000
+"""The longest time for which a replica reads to make up for a late timer."""
+
 
 class CheckpointReader(Part):
     """The part of a replica that reads whole checkpoints.
@@ -32,8 +35,9 @@ class CheckpointReader(Part):
     - `last_read`: the position of the last checkpoint that was read, and so went to the disk if
       there is one.
 
-    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a
-    disk, so is `compact(chunks)`, whose chunks can replace all earlier records.
+    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read for
+    comparison. With a disk, `compact(chunks)` is called for every one; its chunks can replace all
+    earlier records.
     """
 
     def __init__(
@@ -46,11 +50,14 @@ class CheckpointReader(Part):
         self._size = 0
         self._has_begun = False
         self.last_read = 0
+        self.overdue = 0
+        """Replay from disk takes too long until a checkpoint at this position or later is stored."""
+        self._is_only_for_disk = False  # of the checkpoint that is being read
         self._chunks: list[StoredChunk] = []
         self._chunk_bytes = max(1, min(shared.config.limits.max_transfer_bytes // 2, CHUNK_BYTES))
         self._on_read = on_read
         self._compact = compact
-        self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_in_service}
+        self.timers = {"checkpoint": self._on_timer, COMPACT_NOW: self._compact_in_service}
 
     def begin_view(self) -> None:
         """See `Part`. An earlier start may have ended before the last checkpoint was read."""
@@ -58,13 +65,21 @@ class CheckpointReader(Part):
             self.begin()
 
     def begin(self) -> None:
-        """Begin to read the newest checkpoint, if all replicas read it or an upgrade is not stored yet, and no other is being read."""
+        """Begin to read the newest checkpoint, if all replicas read it or the disk needs it, and no other is being read.
+
+        One that only shortens replay gives way: otherwise busy replicas might never compare their states.
+        """
         self._has_begun = True
         checkpoint = self.state.checkpoint
-        is_needed = self.port.durable and self.state.checkpoints.upgrade_written is None
-        if checkpoint is None or not (checkpoint.is_read or is_needed) or self.checkpoint is not None or self.state.arrival is not None:
+        if checkpoint is None or checkpoint is self.checkpoint or self.state.arrival is not None:
             return
-        self.checkpoint = checkpoint
+        is_compared = checkpoint.is_read or (self.port.durable and self.state.checkpoints.upgrade_written is None)
+        is_overdue = self.port.durable and self.last_read < self.overdue <= checkpoint.position
+        if is_compared and self._is_only_for_disk:
+            self._end()
+        if self.checkpoint is not None or not (is_compared or is_overdue):
+            return
+        self.checkpoint, self._is_only_for_disk = checkpoint, not is_compared
         self.digest = self._size = 0
         if self.port.durable:
             self.state.checkpoints.kept_after[self] = checkpoint.position
@@ -88,6 +103,13 @@ class CheckpointReader(Part):
             checkpoints.commit(state.committed, state.committed)
         if not checkpoints.uncommitted:
             self.begin()
+
+    def _on_timer(self) -> None:
+        """A busy replica fires a timer only once per time slice. Further steps make up for that, so that reading keeps its share."""
+        began_ns, owed_ns = self.port.now_ns, min(self.port.late_ns // _SHARE, _MAX_STEPS_NS)
+        self._go_on()
+        while self.checkpoint is not None and 0 < self.port.now_ns - began_ns < owed_ns:  # in virtual time, steps take no time
+            self._go_on()
 
     def _go_on(self) -> None:
         """Read the next chunk. A state that fits one is read at once."""
@@ -114,12 +136,15 @@ class CheckpointReader(Part):
             self._compact(self._chunks)
             if self.state.checkpoints.upgrade_written is None:
                 self.state.checkpoints.upgrade_written = self.port.written or 0
+        is_compared = not self._is_only_for_disk
         self._end()
-        self._on_read(checkpoint, self.digest)
+        if is_compared:
+            self._on_read(checkpoint, self.digest)
 
     def _end(self) -> None:
         self.state.checkpoints.release(self)
-        self.checkpoint = None
+        self.port.cancel_timer("checkpoint")
+        self.checkpoint, self._is_only_for_disk = None, False
         self.place = b""
         self._chunks = []
 
@@ -139,4 +164,5 @@ class CheckpointReader(Part):
 
     def snapshot(self) -> Any:
         checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
-        return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self.last_read]
+        reading = position, self.place, self._is_only_for_disk
+        return [checkpoints.size, checkpoints.upgrade_written, *reading, self._has_begun, self.last_read, self.overdue]

@@ -2,8 +2,10 @@
 
     r ---Fetch(first, last)---> peer ---Entries---> r     ... until `last` is there
 
-If the peer has compacted the first of these entries, it replies with a checkpoint, also in chunks,
-and the entries after it follow. The receiver asks after each chunk for the next, so a slow receiver
+If the peer has compacted the first of these entries, or they would take long to execute, it replies
+with a checkpoint, also in chunks, and the entries after it follow.
+
+The receiver asks after each chunk for the next, so a slow receiver
 slows no other replica. If a chunk does not come, the receiver asks the next peer, each time after
 twice as long: over a slow link, the chunk may still be on its way, and asking again only delays it.
 A chunk that comes shows how long the next one may take. If the leader begins with a checkpoint of
@@ -28,6 +30,7 @@ from zlib import crc32
 import msgspec
 
 from stretto.core.node import Address, Message
+from stretto.replication.admission import NEXT_ITERATION_NS
 from stretto.replication.group import Status
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Fetch, FetchCheckpoint, Request
 from stretto.replication.part import Part, Shared
@@ -48,12 +51,11 @@ _AHEAD_BYTES = 2_097_152
 """The bytes of a checkpoint that may be on their way to one replica, besides one chunk. They bridge 100 ms in which either side waits for a
 processor. Chunks that the link cannot take yet wait in the connection, where other messages overtake them."""
 
-_SHARE = 3
-"""The time for operations between two chunks, as a multiple of the time that the last chunk took. (It must not depend on their number: the
-less time they get, the fewer come.)"""
+_MAX_STEPS_NS = 100_000_000
+"""The longest time for which a sender reads chunks before it serves calls again."""
 
-_CHUNK_NS = 5_000_000
-"""The most time that counts as work on one chunk, in nanoseconds. If a chunk took longer, other processes had the processor."""
+_CATCH_UP = 4
+"""The time that a receiver gets to execute what was committed during a transfer, as a multiple of the transfer's duration."""
 
 _LOYALTY = 3
 """The number of times that a replica asks others for the rest of a checkpoint before it begins with another one."""
@@ -70,6 +72,9 @@ _MAX_TIMEOUT = 128
 
 _MAX_UNMEASURED_TIMEOUT = 8
 """The longest wait, in retransmission intervals, unless a chunk has really taken longer: silence is more often a loss than a slow link."""
+
+_MAX_DOWNLOAD_TIMEOUT = 64
+"""The same in the middle of a checkpoint. Its sender may only be busy, and no other replica may have that checkpoint."""
 
 
 class Download:
@@ -189,8 +194,9 @@ class Upload:
     one was sent. A retransmitted request restarts the sending at its cursor.
     """
 
-    def __init__(self, request: FetchCheckpoint) -> None:
+    def __init__(self, request: FetchCheckpoint, began_ns: int = 0) -> None:
         self.request = request
+        self.began_ns = began_ns
         self.place: bytes | None = request.place
         self.ahead: deque[tuple[bytes | None, int]] = deque()
         self.arrived = self.sent_ns = 0
@@ -201,6 +207,11 @@ class Upload:
         if self.place is None:
             return False
         return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether the checkpoint is being prepared for reading, or the first of several chunks is not acknowledged yet."""
+        return not self.request.place and self.place is not None
 
     def follow(self, request: FetchCheckpoint) -> bool:
         """Take a request that acknowledges a chunk that was sent. False for any other request, such as a retransmission."""
@@ -255,8 +266,8 @@ class StateTransfer(Part):
         self.given: dict[Address, Upload] = {}
         self._deferred: dict[Address, FetchCheckpoint] = {}  # requests that wait for the commit of a checkpoint
         self._asked_at_ns: dict[Address, int] = {}
-        self._gave_at = 0  # how many operations there were when the last chunk was sent
-        self._paused_until_ns = 0
+        self._due_since_ns: int | None = None  # since when a chunk has waited for other work
+        self._catching_up: dict[Address, tuple[int, int]] = {}  # the checkpoint that a receiver got, and until when it gets no newer one
         self._on_complete = on_complete
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._chunk_timeout_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
@@ -328,7 +339,8 @@ class StateTransfer(Part):
         assert self.current is not None
         self.asked_again += 1
         self.current.attempts += 1
-        self._set_chunk_timeout(max(self._chunk_timeout_ns, min(2 * self._chunk_timeout_ns, _MAX_UNMEASURED_TIMEOUT * self._retransmit_ns)))
+        limit = _MAX_UNMEASURED_TIMEOUT if self.current.download is None else _MAX_DOWNLOAD_TIMEOUT
+        self._set_chunk_timeout(max(self._chunk_timeout_ns, min(2 * self._chunk_timeout_ns, limit * self._retransmit_ns)))
         self.current.source = self._next_peer(self.current.source)
         self._ask(self.current)
 
@@ -442,14 +454,26 @@ class StateTransfer(Part):
         else:
             self.group.ignore("not in service")
 
+    def prefers_checkpoint(self, receiver: Address, first: int) -> bool:
+        """Whether a replica that lacks the entries from `first` on catches up faster by our newest checkpoint.
+
+        Not if it lags because of its last transfer: over a slow link, it would get one checkpoint after another.
+        """
+        checkpoints = self.state.checkpoints
+        if first > checkpoints.horizon or checkpoints.newest is None or first > checkpoints.newest.position:
+            return False
+        position, until_ns = self._catching_up.get(receiver, (first, 0))
+        return first <= position or self.port.now_ns >= until_ns
+
     def on_fetch(self, source: Address, message: Fetch) -> None:
         """Send committed entries, or the checkpoint that stands for them. They are the same in every view."""
         log = self.state.log
         last = min(log.last if message.uncommitted else self.state.committed, message.last)
+        is_replaced = message.first <= log.start or (not message.uncommitted and self.prefers_checkpoint(source, message.first))
         if not 0 < message.first <= last:
             self.group.ignore("asks for entries that are not committed here")
-        elif message.first <= log.start or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
-            self.on_fetch_checkpoint(source, FetchCheckpoint(0, b"", b"", _FIRST_CHUNK_BYTES))
+        elif is_replaced or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
+            self.on_fetch_checkpoint(source, FetchCheckpoint(message.first, b"", b"", _FIRST_CHUNK_BYTES))
         else:
             entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self._max_bytes)
             self.port.send(source, Entries(message.first, entries, self.group.life))
@@ -470,26 +494,30 @@ class StateTransfer(Part):
             self._deferred[source] = message
             return None
         upload = self.given.get(source)
+        is_unknown = state.checkpoints.at(message.position, message.hash) is None
+        if is_unknown and upload is not None and upload.is_starting and upload.request.position >= message.position:
+            message = msgspec.structs.replace(upload.request, room=message.room)  # a newer checkpoint would sort its keys again
         # After the longest wait, no chunk is in flight any more: it was lost, or other replicas have sent it since.
         if upload is None or self.port.now_ns - upload.sent_ns > _MAX_TIMEOUT * self._retransmit_ns or not upload.follow(message):
-            self.given[source] = Upload(message)
+            self.given[source] = Upload(message, upload.began_ns if upload is not None and message.place else self.port.now_ns)
         return self._give()
 
     def _give(self) -> None:
-        """Send the next chunk that is due. If operations are arriving, pause between chunks."""
-        destination = next((replica for replica, upload in self.given.items() if upload.is_due), None)
-        if destination is None:
-            return None
+        """Send chunks that are due: for one step, or for as long as other work has kept them waiting. So they get half of a busy core."""
         began_ns = self.port.now_ns
-        if began_ns < self._paused_until_ns and self.state.operations != self._gave_at:
-            return self.port.set_timer("give", self._paused_until_ns - began_ns)
-        self.given[destination] = upload = self.given.pop(destination)
-        self._send_chunk(destination, upload)
-        self._gave_at = self.state.operations
-        self._paused_until_ns = self.port.now_ns + _SHARE * min(self.port.now_ns - began_ns, _CHUNK_NS)
-        if any(upload.is_due for upload in self.given.values()):
-            self.port.set_timer("give", 1)
-        return None
+        owed_ns = 0 if self._due_since_ns is None else min(began_ns - self._due_since_ns, _MAX_STEPS_NS)
+        while (destination := self._next_receiver()) is not None:
+            self.given[destination] = upload = self.given.pop(destination)
+            self._send_chunk(destination, upload)
+            if not 0 < self.port.now_ns - began_ns < owed_ns:  # in virtual time, steps take no time
+                break
+        self._due_since_ns = None
+        if self._next_receiver() is not None:
+            self._due_since_ns = self.port.now_ns
+            self.port.set_timer("give", NEXT_ITERATION_NS)
+
+    def _next_receiver(self) -> Address | None:
+        return next((replica for replica, upload in self.given.items() if upload.is_due), None)
 
     def _send_chunk(self, destination: Address, upload: Upload) -> None:
         """Send the next chunk. If the checkpoint is not ready for reading, do a step of that preparation instead."""
@@ -509,6 +537,7 @@ class StateTransfer(Part):
             return self.group.ignore("asks for a place that is in no checkpoint")
         if chunk is not None:
             upload.sent(chunk, self.port.now_ns)
+            self._catching_up[destination] = checkpoint.position, upload.sent_ns + _CATCH_UP * (upload.sent_ns - upload.began_ns)
             self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.life))
         return None
 
@@ -527,6 +556,7 @@ class StateTransfer(Part):
         """Stop keeping entries and checkpoints for replicas that have not asked for a long time, or need too much memory."""
         log, kept_after = self.state.log, self.state.checkpoints.kept_after
         limit = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
+        self._catching_up = {replica: sent for replica, sent in self._catching_up.items() if sent[1] > self.port.now_ns}
         for replica, asked_ns in list(self._asked_at_ns.items()):
             position = max(kept_after.get(replica, log.last), log.start)  # we may have fetched a later checkpoint ourselves
             kept = log.size - log.size_at(position) + _KEPT_ENTRY_BYTES * (log.last - position)

@@ -78,6 +78,7 @@ class Checkpoints:
         "due_operations",
         "effects",
         "has_work",
+        "horizon",
         "kept_after",
         "longest_pause_ns",
         "max_replaced",
@@ -103,6 +104,8 @@ class Checkpoints:
         self.without_undo = 0
         self.upgrade_written: int | None = 0
         self.has_work = False
+        self.horizon = 0
+        """A peer that lacks this position catches up faster by a checkpoint; see `stretto.replication.recovery.replay_limit`."""
         self.longest_pause_ns = 0
         self.clock: Callable[[], int] = int
         self.effects = effects

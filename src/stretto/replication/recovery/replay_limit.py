@@ -1,0 +1,73 @@
+"""A limit on replay, in execution time. Regular checkpoints count operations and bytes, but 20,000 slow operations take minutes.
+
+After each *interval* of execution, a replica takes an extra checkpoint. It does so ahead of need,
+because one that is requested during a view change cannot commit.
+
+- A peer that lacks two whole intervals gets the newest checkpoint instead of entries. It executes
+  no faster than its leader, so it would never catch up with a saturated one.
+- When the log on disk has four intervals, a checkpoint replaces it.
+
+Each replica decides by its own clock. Safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.state_machine import SizedMachine
+from stretto.replication.admission import Admission
+from stretto.replication.part import Part, Shared
+from stretto.replication.recovery.checkpoint_reader import CheckpointReader
+
+MIN_INTERVAL = 25
+"""The shortest interval, in sync intervals. It exceeds the time slices by which a healthy follower may lag."""
+
+NS_PER_BYTE = 30
+"""The interval of a large state, per byte of its checkpoint. Two intervals are about the time of a state transfer."""
+
+_COST_RATIO = 50
+"""The shortest interval as a multiple of the time that taking a checkpoint took. A plain `StateMachine` is copied for that."""
+
+_INTERVALS_OF_LAG = 2
+_INTERVALS_ON_DISK = 4
+
+
+class ReplayLimit(Part):
+    """The part of a replica that takes checkpoints by execution time."""
+
+    def __init__(self, shared: Shared, admission: Admission, reader: CheckpointReader) -> None:
+        super().__init__(shared)
+        self._admission = admission
+        self._reader = reader
+        self._min_interval_ns = MIN_INTERVAL * shared.config.timeouts.ns("sync_interval")
+        self._began_ns = 0  # `Admission.logged_ns` when this interval began
+        self._next_check_ns = self._min_interval_ns  # on the same clock
+        self._starts = [0] * _INTERVALS_ON_DISK  # the committed position when each recent interval began
+        admission.slice_listeners.append(self._on_slice)
+
+    def _on_slice(self) -> None:
+        logged_ns = self._admission.logged_ns
+        if logged_ns < self._next_check_ns or not self.group.accepting:
+            return
+        self._next_check_ns = self._began_ns + NS_PER_BYTE * self._checkpoint_bytes()
+        if logged_ns >= self._next_check_ns:
+            cost_ns = self._end_interval()
+            self._began_ns = logged_ns
+            self._next_check_ns = logged_ns + max(self._min_interval_ns, _COST_RATIO * cost_ns)
+
+    def _checkpoint_bytes(self) -> int:
+        """The state may have grown since it was last measured. It takes about half as much space encoded as in memory."""
+        machine = self.state.machine
+        return max(self.state.checkpoints.size, machine.estimate_size() // 2 if isinstance(machine, SizedMachine) else 0)
+
+    def _end_interval(self) -> int:
+        """Take a checkpoint, and return how long that took."""
+        state, began_ns = self.state, self.port.now_ns
+        state.checkpoints.horizon = self._starts[-_INTERVALS_OF_LAG]
+        self._reader.overdue = self._starts[-_INTERVALS_ON_DISK]
+        self._starts = [*self._starts[1:], state.committed]
+        state.request_checkpoint(state.committed)
+        return self.port.now_ns - began_ns
+
+    def snapshot(self) -> Any:
+        return [self._began_ns, self._next_check_ns, self._starts, self.state.checkpoints.horizon]
