@@ -224,6 +224,18 @@ def make_alarm(commit, folder):
         kill(folder)
 
 
+def make_payments(commit, folder):
+    """A payment that failed, and its retry."""
+    from old_payments import Payments
+
+    file = new_cluster(commit, folder, 32, "--service", "old_payments:Payments")
+    with running(folder), stretto.connect(file) as cluster:
+        with suppress(stretto.OperationFailed):
+            cluster.call(Payments.pay, 100, True)
+        assert cluster.call(Payments.pay, 100, False) == 100
+        back_up(commit, folder)
+
+
 def make_batteries(commit, folder):
     """All batteries, and what they answer."""
     import old_batteries
@@ -309,6 +321,7 @@ OTHERS = {
     "groups": (["a670420", "4cfde485", "a03af3d6"], make_groups),
     "batteries": (["4cfde485", "a03af3d6"], make_batteries),
     "replaced": (["4cfde485", "a03af3d6"], make_replaced),
+    "payments": (["4cfde485"], make_payments),
     "shop": (["a03af3d6"], make_shop),
     "alarm": (["a03af3d6"], make_alarm),
 }

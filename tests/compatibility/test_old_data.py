@@ -9,10 +9,12 @@ import old_batteries
 import old_shop
 import pytest
 from old_data import CHECKPOINT_OPERATIONS, COMMITS, DATA, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents
+from old_payments import Payments
 from old_service import Everything
 
 import stretto
 from stretto.apps.kv import KeyValueStore
+from stretto.cli.main import run
 from stretto.redis.store import RedisStore
 from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
@@ -189,3 +191,18 @@ def test_a_store_over_groups_has_its_items(archive, tmp_path):
                 assert [items[f"item {number}"] for number in range(20)] == list(range(20))
                 assert items["sum"] == sum(range(20))
                 items["sum"] = 0
+
+
+@pytest.mark.thorough
+@pytest.mark.processes
+@recordings("payments")
+def test_failed_call_stays_failed_in_directories_and_a_restore_warns_of_it(archive, tmp_path, capsys):
+    with started(unpacked(archive, tmp_path)) as client:
+        assert client.call(Payments.pay, 1, True) == 101
+    for data in tmp_path.glob("replica-*.data"):
+        shutil.rmtree(data)
+    with LocalCluster(tmp_path):
+        assert run(["cluster", "up", str(tmp_path), "--restore", str(tmp_path / "backup")]) == 0
+    for output in (capsys.readouterr().err, (tmp_path / "replica-0.log").read_text()):
+        assert "the restore executes 2 logged calls" in output
+        assert "upgrading.md" in output

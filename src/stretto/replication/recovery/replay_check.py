@@ -7,7 +7,11 @@ Only the outcome digests on their disks show the difference.
 
 from __future__ import annotations
 
-from stretto.core.state_machine import name_in
+from collections.abc import Iterable
+
+from stretto.core.config import Limits
+from stretto.core.node import Message
+from stretto.core.state_machine import LegacyMachine, name_in
 from stretto.replication.records import Outcome
 from stretto.replication.rsm.state import ReplicatedState
 
@@ -37,3 +41,23 @@ class ReplayCheck:
                 " away; (4) run `stretto cluster up --restore FILE`, or start each replica with `--restore FILE` and run `stretto begin`."
                 " The logged calls then get the new code's results"
             )
+
+
+def legacy_checkpoint(state: ReplicatedState, records: Iterable[Message], limits: Limits, repeats: bool) -> list[Message]:
+    """Replay the records of `state` again, by the rules from before release 0.2. A log does not say which release wrote it.
+
+    If that gives the persisted outcomes, return the records that correct `state`; else none. They hold a checkpoint at the committed
+    position, so that neither a later start nor a lagging peer takes the effects of those calls from the present rules.
+    """
+    if not isinstance(state.machine, LegacyMachine):
+        return []
+    legacy = ReplicatedState.at_first(state.machine.with_legacy_rules(), limits, repeats)
+    legacy.begin_life(state.life)
+    check = ReplayCheck(legacy)
+    for record in records:
+        if isinstance(record, Outcome):
+            check.compare(record)
+        else:
+            legacy.replay(record)
+            legacy.take_news()
+    return [] if check.objection else [*legacy.final_records(), Outcome(legacy.outcome_at(legacy.committed))]
