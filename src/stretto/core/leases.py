@@ -1,10 +1,12 @@
-"""The safety margin of leases: how long a holder may rely on one.
+"""Leases: how long a holder may rely on one, and the calls that must not wait behind a backlog.
 
 Leases end by the cluster's time. That time may run 5% faster than true time, and a client's estimate of it may be somewhat behind; see
 `stretto.replication.clocks.cluster_time`. So a holder counts on less than it has asked for, from the moment before it made the call.
 """
 
 from __future__ import annotations
+
+import msgspec
 
 STEERING = 20
 """The limit on steering: the cluster's time gains or loses at most one second in this many."""
@@ -19,6 +21,9 @@ The margin covers 0.55 s of the cluster's time. A rival's timestamp may be ahead
 for slow or old time replies, by 0.1 s for steering while it uses them, and by 0.1 s for clocks that drift by 2% in those five
 seconds.
 """
+
+LEASE_CALLS = tuple(msgspec.msgpack.encode(name) for name in ("renew_lock", "release_lock", "return_job", "finish_job"))
+"""How the calls that renew or end a lease begin, after the one byte of their array's header. So a gateway knows them too."""
 
 
 def reliable_s(lease_s: float) -> float:

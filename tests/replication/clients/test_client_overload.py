@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 import pytest
 
+from stretto.batteries import Locks, Queues
 from stretto.core.config import ClusterConfig, Limits, Member, Timeouts
 from stretto.core.errors import ClusterOverloaded, ClusterUnavailable, RequestTimeout
 from stretto.replication.clients.session_client import LeaderClient
@@ -195,3 +196,21 @@ def test_commits_from_before_a_call_do_not_show_overload():
 def test_handlers_of_either_timeout_catch_overload():
     assert issubclass(ClusterOverloaded, RequestTimeout)
     assert issubclass(ClusterOverloaded, ClusterUnavailable)
+
+
+@pytest.mark.parametrize(
+    ("service", "name", "arguments"),
+    [
+        (Locks, "renew_lock", ("a", 1, 100)),
+        (Locks, "release_lock", ("a", 1)),
+        (Queues, "return_job", (1, 1)),
+        (Queues, "finish_job", (1, 1)),
+    ],
+)
+def test_call_about_a_lease_leaves_ahead_of_the_backlog(service, name, arguments):
+    operation = service.__stretto_methods__[name].encode(arguments, {})
+    bench = Bench(speed=0)
+    bench.call(1_000)
+    bench.client.call(operation, print)
+    bench.call(1_000)
+    assert bench.client._waiting.take([], bench.port.now_ns, 0)[0].operation == operation

@@ -6,6 +6,8 @@ or some time out. Age alone is no reason: the queue of a fixed number of callers
 
 Calls with the same `order` queue as one unit, at the position of the first. Once that has left, the others precede all other calls, one
 request at a time. So overload fails some pipelines entirely, and not a part of each.
+
+The calls that renew or end a lease also precede the backlog, or overload would cost the client its locks and jobs.
 """
 
 from __future__ import annotations
@@ -15,11 +17,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
+from stretto.core.leases import LEASE_CALLS
 from stretto.replication.clients.batching import Batch, Batching
 from stretto.replication.clients.inflight import Call, SentRequest, without_cancelled
 
 _MAX_GROWTH = 1.5
 """The factor by which the open calls may grow behind an old call. A closed loop varies less, by the calls that have just ended."""
+
+_LEASES = -1
+"""The key of the lease calls among the started orders. No call has this order, so they never wait for each other."""
 
 
 class CallQueue:
@@ -46,7 +52,7 @@ class CallQueue:
         self.count += 1
         order = call.order
         if not order:
-            self._calls.append(call)
+            (self._started.setdefault(_LEASES, deque()) if call.operation.startswith(LEASE_CALLS, 1) else self._calls).append(call)
         elif order in self._queued:
             self._queued[order].append(call)
         elif order in self._started:
