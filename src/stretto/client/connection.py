@@ -67,6 +67,9 @@ class Finalizer(msgspec.Struct, gc=False):
 class BaseConnection(Protocol):
     """The methods that blocking and asyncio connections share."""
 
+    retransmits: bool = True
+    """Whether an outstanding call gets past a peer that has stopped."""
+
     @property
     def life(self) -> int:
         """The value of `Cluster.life`."""

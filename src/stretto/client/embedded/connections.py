@@ -42,6 +42,8 @@ class _Feed:
 class _BaseConnection:
     """One client of the cluster: its counters and its subscriptions."""
 
+    retransmits = True
+
     def __init__(self, replica: EmbeddedReplica) -> None:
         replica.check_process()
         self.pid = replica.pid

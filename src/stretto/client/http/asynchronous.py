@@ -15,6 +15,7 @@ from stretto.client.http.wire import Subscribe, Wait
 from stretto.client.subscription import AsyncSubscription, Event, Interest
 from stretto.client.timeouts import at_most
 from stretto.core.errors import StrettoError
+from stretto.core.leases import LEASE_CALLS
 from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
@@ -22,6 +23,8 @@ R = TypeVar("R")
 
 class AsyncHttpConnection(AsyncConnection):
     """An `AsyncConnection` that runs a clone of `template` in threads. It owns nothing of the event loop, which may close at any time."""
+
+    retransmits = False
 
     def __init__(self, template: HttpConnection) -> None:
         self._blocking = template.clone()
@@ -41,18 +44,18 @@ class AsyncHttpConnection(AsyncConnection):
         call = self._blocking.prepare(operation, timeout_ns, reads, 0)
         timeout_s = (timeout_ns or self._blocking.timeout_ns) / 1e9
         deadline = self._loop.time() + timeout_s
-        if beginning := self._still_beginning():
+        if (beginning := self._still_beginning()) and not operation.startswith(LEASE_CALLS, 1):
             async with at_most(timeout_s / 2):
                 for subscription in beginning:
                     await subscription.has_begun.wait()
-        return await self._run(call, deadline - self._loop.time())
+        return await self._run(operation, call, deadline - self._loop.time())
 
     async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
-        return await self._run(partial(self._blocking.read_stale, operation, max_age_s), self._blocking.timeout_ns / 1e9)
+        return await self._run(operation, partial(self._blocking.read_stale, operation, max_age_s), self._blocking.timeout_ns / 1e9)
 
-    async def _run(self, job: Callable[[], R], timeout_s: float) -> R:
+    async def _run(self, operation: bytes, job: Callable[[], R], timeout_s: float) -> R:
         """Run a job in a thread. It never starts if the caller is cancelled, or the timeout passes, before a thread is free."""
-        queued = self._blocking.workers.submit(job)
+        queued = self._blocking.workers_for(operation).submit(job)
         outcome = asyncio.wrap_future(queued)
         try:
             await asyncio.wait([outcome], timeout=timeout_s)

@@ -22,12 +22,15 @@ from stretto.client.http.workers import Workers
 from stretto.client.subscription import Event, Interest, Subscription
 from stretto.core.config import Timeouts, timeout_in_ns
 from stretto.core.errors import ClusterClosed, ClusterOverloaded, ClusterReset, ClusterUnavailable, EventsMissed, StrettoError
+from stretto.core.leases import LEASE_CALLS
 from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
 _GRACE_S = 1.0
 """How long a call waits beyond its timeout, in seconds. The gateway's own error says more about the outcome."""
+_MAX_LEASE_CALLS = 512
+"""The threads for calls about leases. Attempts at a frozen gateway keep theirs until they time out."""
 
 
 def expired_error() -> ClusterOverloaded:
@@ -43,11 +46,14 @@ class HttpConnection(Connection):
     caller.
     """
 
+    retransmits = False
+
     def __init__(self, endpoint: Endpoint, request_timeout_ms: float | None = None) -> None:
         self.pid = getpid()
         self.timeout_ns = timeout_in_ns(Timeouts().request_timeout_ms if request_timeout_ms is None else request_timeout_ms)
         self.pool = Pool(endpoint)
-        self.workers = Workers(MAX_IDLE)
+        self._workers = Workers(MAX_IDLE)
+        self._lease_workers = Workers(_MAX_LEASE_CALLS)
         self._cluster_tag = self._resets = 0
         self._completed = 0
         self._failures: Counter[str] = Counter()
@@ -65,7 +71,11 @@ class HttpConnection(Connection):
 
     def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
         call = self.prepare(operation, None, reads, cluster_tag)
-        return self.workers.submit(lambda: decode(call()))
+        return self.workers_for(operation).submit(lambda: decode(call()))
+
+    def workers_for(self, operation: bytes) -> Workers:
+        """Calls about leases have their own threads, so they do not wait behind a backlog."""
+        return self._lease_workers if operation.startswith(LEASE_CALLS, 1) else self._workers
 
     def prepare(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> Callable[[], bytes]:
         """Return a function that makes the call. Its timeout starts now, and it is meant for the cluster tag that is known now."""
@@ -95,7 +105,7 @@ class HttpConnection(Connection):
         """A call that `is_pinned` to a cluster tag adopts no other, so that the program's next ordinary call still gets ClusterReset."""
         outcomes: list[bytes | StrettoError]
         try:
-            with self.pool.borrow(_left_ns(deadline_ns) / 1e9) as channel:
+            with self.pool.borrow(_left_ns(deadline_ns) / 1e9, request.operations[0].startswith(LEASE_CALLS, 1)) as channel:
                 request.timeout_ns = _left_ns(deadline_ns)
                 reply = msgspec.msgpack.decode(channel.post(request, request.timeout_ns / 1e9 + _GRACE_S).read(), type=Executed)
                 pairs = list(zip(request.operations, reply.outcomes, strict=True))

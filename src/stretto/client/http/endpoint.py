@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+import socket
 import ssl
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
+from time import monotonic
 from urllib.parse import unquote_to_bytes, urlsplit
 
+from stretto.client.http.addresses import Address, Addresses
 from stretto.client.http.wire import CONTENT_TYPE
 from stretto.core.errors import ConfigurationError
 
@@ -27,6 +30,9 @@ class Endpoint:
         if not self._host or parts.query or parts.fragment or re.search(r"[^!-~]|@", self._host + parts.path):
             raise ConfigurationError(_INVALID)
         self._tls = ssl.create_default_context() if parts.scheme == "https" else None
+        self.addresses = Addresses(self._host, self._port)
+        self.has_replied = False
+        """Whether a gateway has ever replied at this URL, which shows that the URL is right."""
         self.prefix = parts.path.rstrip("/")
         self.headers = {"Content-Type": CONTENT_TYPE}
         credentials, _, address = parts.netloc.rpartition("@")
@@ -37,15 +43,38 @@ class Endpoint:
     def __str__(self) -> str:
         return self._name
 
-    def connect(self, timeout_s: float) -> HTTPConnection:
-        """Open a connection. Raises OSError, or ConfigurationError if the certificate is not trusted."""
+    def connect(self, timeout_s: float) -> tuple[HTTPConnection, Address]:
+        """Open a connection. The addresses share the timeout. Raises OSError, or ConfigurationError if the certificate is not trusted."""
+        deadline_s = monotonic() + timeout_s
+        addresses = self.addresses.resolve(timeout_s)
+        failure: OSError = TimeoutError("timed out")
+        while addresses and (share_s := (deadline_s - monotonic()) / len(addresses)) > 0:
+            address = addresses.pop(0)
+            try:
+                return self._connect_to(address, share_s), address
+            except ssl.SSLCertVerificationError as error:
+                remedy = "use a host name that it has, and set SSL_CERT_FILE to its issuer's certificate"
+                raise ConfigurationError(f"the certificate of {self} is not trusted ({error.verify_message}): {remedy}") from None
+            except OSError as error:
+                self.addresses.demote(address)
+                failure = error
+        raise failure
+
+    def _connect_to(self, address: Address, timeout_s: float) -> HTTPConnection:
+        deadline_s = monotonic() + timeout_s
         if self._tls is None:
-            connection = HTTPConnection(self._host, self._port, timeout=timeout_s)
+            connection = HTTPConnection(self._host, self._port)
         else:
-            connection = HTTPSConnection(self._host, self._port, timeout=timeout_s, context=self._tls)
+            connection = HTTPSConnection(self._host, self._port, context=self._tls)
+        connection.sock = plain = socket.socket(address.family)
         try:
-            connection.connect()
-        except ssl.SSLCertVerificationError as error:
-            remedy = "use a host name that it has, and set SSL_CERT_FILE to its issuer's certificate"
-            raise ConfigurationError(f"the certificate of {self} is not trusted ({error.verify_message}): {remedy}") from None
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            plain.settimeout(timeout_s)
+            plain.connect(address.endpoint)
+            if self._tls is not None:
+                plain.settimeout(max(deadline_s - monotonic(), 0.001))
+                connection.sock = self._tls.wrap_socket(plain, server_hostname=self._host)
+        except BaseException:
+            connection.close()
+            raise
         return connection

@@ -23,6 +23,10 @@ MAX_IDLE = 64
 _MAX_IDLE_S = 30.0
 """How long an idle connection is trusted, in seconds. Load balancers and NAT drop older ones, some without telling."""
 _MAX_ERROR_BYTES = 65_536
+_STALLED_S = 0.2
+"""How long a call about a lease may be outstanding before the next such call avoids its gateway, in seconds."""
+_TRANSIENT = (HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+"""What a proxy replies while it loads its routes, or sheds load."""
 
 
 class Channel:
@@ -30,7 +34,7 @@ class Channel:
 
     def __init__(self, endpoint: Endpoint, timeout_s: float) -> None:
         self._endpoint = endpoint
-        self._http = endpoint.connect(timeout_s)
+        self._http, self.address = endpoint.connect(timeout_s)
         self._response: HTTPResponse | None = None
         self._used_s = monotonic()
         self.socket: socket.socket = self._http.sock
@@ -43,13 +47,15 @@ class Channel:
         response = self._response = self._http.getresponse()
         if response.status != HTTPStatus.OK or response.getheader("Content-Type") != CONTENT_TYPE:
             raise self._error_of(response)
+        self._endpoint.has_replied = True
         return response
 
     def _error_of(self, response: HTTPResponse) -> Exception:
         with suppress(ValueError, RecursionError):
             return msgspec.json.decode(response.read(_MAX_ERROR_BYTES), type=ErrorBody).error.exception()
         status = f"status {response.status} {response.reason}"
-        if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+        is_transient = self._endpoint.has_replied and response.status in _TRANSIENT
+        if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.INTERNAL_SERVER_ERROR and not is_transient:
             return ConfigurationError(f"{self._endpoint} replied with {status}, unlike a Stretto gateway: check the URL and any proxy")
         return HTTPException(f"{status} from another server")  # a proxy may have forwarded the request
 
@@ -83,6 +89,7 @@ class Pool:
         self.why_closed: str | None = None
         self._idle: list[Channel] = []
         self._busy: set[Channel] = set()
+        self._lease_calls: dict[Channel, float] = {}  # the busy channels with such a call, and since when
         self._max_idle = MAX_IDLE
         inherited.add(self)
 
@@ -91,13 +98,17 @@ class Pool:
             raise closed_error(self.why_closed)
 
     @contextmanager
-    def borrow(self, timeout_s: float) -> Iterator[Channel]:
+    def borrow(self, timeout_s: float, is_for_lease: bool = False) -> Iterator[Channel]:
         """Lend a channel. It is reused unless the block raises. Errors of the network and of decoding become OutcomeUnknown."""
         self.check_open()
+        if is_for_lease:
+            self._avoid_stalled()
         channel = self._take(timeout_s)
         try:
             self._busy.add(channel)  # before the check, so that a concurrent `close` either interrupts it or is noticed
             self.check_open()
+            if is_for_lease:
+                self._lease_calls[channel] = monotonic()
             yield channel
         except BaseException as error:
             channel.close()
@@ -105,11 +116,25 @@ class Pool:
                 raise
             if self.why_closed is not None:
                 raise aborted_error(self.why_closed) from None
+            if isinstance(error, TimeoutError):
+                self._fail_over(channel)
             raise ClusterUnavailable(f"no reply from the gateway at {self.endpoint} ({error}); the operation may have happened") from error
         finally:
             self._busy.discard(channel)
+            self._lease_calls.pop(channel, None)
         self._idle.append(channel)
-        self._trim()
+        self._trim(self._max_idle)
+
+    def _avoid_stalled(self) -> None:
+        """A hedged call must not follow its first attempt to a frozen gateway."""
+        for channel, since_s in self._lease_calls.copy().items():
+            if monotonic() - since_s > _STALLED_S and self._lease_calls.pop(channel, None):
+                self._fail_over(channel)
+
+    def _fail_over(self, silent: Channel) -> None:
+        """Prefer other addresses, and drop the idle channels. They may lead to the same gateway, and would time out one by one."""
+        self.endpoint.addresses.demote(silent.address)
+        self._trim(0)
 
     def _take(self, timeout_s: float) -> Channel:
         with suppress(IndexError):
@@ -123,15 +148,15 @@ class Pool:
                 f"cannot connect to the gateway at {self.endpoint} ({error}); the operation was not sent", may_have_happened=False
             ) from error
 
-    def _trim(self) -> None:
+    def _trim(self, max_idle: int) -> None:
         with suppress(IndexError):
-            while len(self._idle) > self._max_idle:
+            while len(self._idle) > max_idle:
                 self._idle.pop(0).close()
 
     def release(self) -> None:
         """Keep no idle channels from now on."""
         self._max_idle = 0
-        self._trim()
+        self._trim(self._max_idle)
 
     def close(self) -> None:
         """Interrupt all requests, and refuse new ones."""

@@ -1,0 +1,18 @@
+"""Short-lived threads of a client."""
+
+from __future__ import annotations
+
+from _thread import start_new_thread
+from collections.abc import Callable
+from sys import is_finalizing
+
+
+def try_in_thread(function: Callable[[], None]) -> bool:
+    """Start a thread. Returns False if none would run, as while the interpreter exits. Unlike `Thread.start`, this takes no lock."""
+    if is_finalizing():
+        return False
+    try:
+        start_new_thread(function, ())
+    except RuntimeError:
+        return False
+    return True
