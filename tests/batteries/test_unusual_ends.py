@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack
 from typing import Any, Self, cast
 
 import pytest
@@ -29,6 +29,7 @@ from stretto.batteries import (
     watch,
     watch_async,
 )
+from stretto.batteries.lease_calls import Grant, Origin
 from stretto.batteries.locks import BadLease
 from stretto.batteries.queues import BadTime
 from stretto.testing import local
@@ -153,7 +154,9 @@ def test_a_lease_ends_while_its_holders_machine_sleeps(monkeypatch: pytest.Monke
     def work() -> None:
         with hold(cast(stretto.Cluster, Cluster()), "report", ttl=60) as lock:
             lock.check()
-            monkeypatch.setattr("stretto.batteries.locks.clock_gettime", lambda clock: present(clock) + 61 * (clock == time.CLOCK_BOOTTIME))
+            monkeypatch.setattr(
+                "stretto.batteries.lease_calls.clock_gettime", lambda clock: present(clock) + 61 * (clock == time.CLOCK_BOOTTIME)
+            )
             assert not lock.is_held
 
     with pytest.raises(LockLost):
@@ -169,7 +172,7 @@ def test_holder_keeps_a_margin_if_the_lease_is_long_enough(monkeypatch, caplog, 
             return 5, 0
 
     now = [0.0]
-    monkeypatch.setattr("stretto.batteries.locks.clock_gettime", lambda clock: now[0])
+    monkeypatch.setattr("stretto.batteries.lease_calls.clock_gettime", lambda clock: now[0])
     monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 0.001)
     keepalive._warn_of_short_leases.cache_clear()
     for _ in range(2):
@@ -267,7 +270,7 @@ class Simulated(Missed):
 
     def __init__(self, monkeypatch):
         self.service, self.now, self.delays, self.meanwhile = local(stretto.combine(Locks, Queues, Records)), 0.0, [], lambda: None
-        for clock in ("locks.clock_gettime", "queues.monotonic", "waiting.clock_gettime"):
+        for clock in ("lease_calls.clock_gettime", "queues.monotonic", "waiting.clock_gettime"):
             monkeypatch.setattr(f"stretto.batteries.{clock}", lambda *_: self.now)
 
     def call(self, method, *arguments):
@@ -460,7 +463,7 @@ def threads(monkeypatch):
     return started
 
 
-def test_renewal_reply_after_an_interrupted_exit_revives_no_lock(monkeypatch, threads):
+def test_renewal_reply_after_the_block_revives_no_lock(monkeypatch, threads):
     renews, released = threading.Event(), threading.Event()
 
     class Cluster(Granting):
@@ -470,14 +473,8 @@ def test_renewal_reply_after_an_interrupted_exit_revives_no_lock(monkeypatch, th
                 return released.wait()
             return super().call(method, *arguments)
 
-    class InterruptedWait(nullcontext):
-        def __enter__(self):
-            if threading.current_thread() not in threads:
-                raise KeyboardInterrupt
-
     monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 10_000)
-    monkeypatch.setattr(keepalive, "RLock", InterruptedWait)
-    with pytest.raises(KeyboardInterrupt), hold(Cluster(), "report", ttl=60) as lock:
+    with hold(Cluster(), "report", ttl=60) as lock:
         renews.wait()
     released.set()
     threads[0].join()
@@ -498,22 +495,23 @@ def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch, thread
     assert cluster.kept == [(1, 3, 1_000)]
 
 
-def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(monkeypatch, threads):
+def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(threads):
     renews, released = threading.Event(), threading.Event()
-    with monkeypatch.context() as child, keepalive.renewing(lambda: renews.set() or released.wait(), 60, used_s=60):
-        renews.wait()
-        child.setattr("os.getpid", lambda: 0)
+    grant = Grant(None, Origin(1, pid=0), 60, began=-60, renewal=())
+    grant.hedge_s = 3_600
+    with pytest.raises(KeyError), keepalive.renewing(grant, lambda: renews.set() or not released.wait()):
+        raise KeyError(renews.wait())
     released.set()
     threads[0].join()
 
 
-@pytest.mark.processes
 def test_a_program_that_never_leaves_its_block_ends():
     program = """
-import functools, queue
+import functools, os, queue
+from stretto.batteries.lease_calls import Grant, Origin
 from stretto.batteries.keepalive import renewing
 renews = queue.SimpleQueue()
-block = renewing(functools.partial(list, map(renews.put, [0])), 60, used_s=60)
+block = renewing(Grant(None, Origin(1, os.getpid()), 60, -60, ()), functools.partial(list, map(renews.put, [0])))
 block.__enter__()
 renews.get()
 """
@@ -572,7 +570,7 @@ def test_lease_belongs_to_the_cluster_that_was_asked(take_it, known_life):
 @pytest.mark.parametrize("take_it", [hold, hold_async])
 def test_expired_grant_is_not_released_in_a_recreated_cluster(take_it, monkeypatch):
     cluster = Reborn() if take_it is hold else AsyncReborn()
-    monkeypatch.setattr("stretto.batteries.locks.clock_gettime", lambda clock: 11 * bool(cluster.calls))
+    monkeypatch.setattr("stretto.batteries.lease_calls.clock_gettime", lambda clock: 11 * bool(cluster.calls))
     lease = take_it(cluster, "report")
     with pytest.raises(stretto.ClusterReset):
         lease.__enter__() if take_it is hold else asyncio.run(lease.__aenter__())

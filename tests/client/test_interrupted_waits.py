@@ -2,6 +2,7 @@
 
 import gc
 import itertools
+import os
 import sys
 import threading
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
@@ -17,6 +18,7 @@ from hosting import local_config
 from stretto import Event
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.keepalive import renewing
+from stretto.batteries.lease_calls import Grant, Origin, now
 from stretto.client.subscription import Subscription
 from stretto.client.waiter import StartedCall
 from stretto.transactions import Store
@@ -113,7 +115,7 @@ def test_dropped_store_leaves_no_thread():
 
 def test_an_interrupted_block_with_a_lease_raises_nothing_else_and_leaves_no_thread():
     def block():
-        with renewing(lambda: True, 60, 0):
+        with renewing(Grant(None, Origin(1, os.getpid()), 60, now(), ()), lambda: True):
             pass
 
     def renewers():

@@ -14,7 +14,7 @@ import threading
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from stretto.batteries.keepalive import Origin, origin_of, origin_of_async
+from stretto.batteries.lease_calls import Origin, origin_of, origin_of_async
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError

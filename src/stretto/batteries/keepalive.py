@@ -13,16 +13,13 @@ from functools import cache, wraps
 from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction, unwrap
 from math import inf
 from queue import Empty, SimpleQueue
-from threading import RLock
-from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, ParamSpec, TypeVar, cast
 
+from stretto.batteries.lease_calls import RETRY_S, AsyncGrant, Grant
 from stretto.batteries.waiting import Expiry
-from stretto.client.async_cluster import AsyncCluster
-from stretto.client.cluster import Cluster
 from stretto.core.errors import ClusterClosed, ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
-C = TypeVar("C", bound=Cluster | AsyncCluster)
 P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -31,9 +28,6 @@ logger = logging.getLogger("stretto.client")
 
 _RENEWALS = 3
 """The number of renewals within the time for which a holder counts on its lease."""
-
-_AGAIN_S = 0.1
-"""The longest pause after a renewal that has failed, in seconds."""
 
 _returning: set[asyncio.Future[None]] = set()
 """Tasks that await the reply to a cancelled call, in order to release the lease that it grants."""
@@ -57,96 +51,69 @@ def _warn_of_short_leases() -> None:
     logger.warning("a lease of less than %g s has no margin: it may end while its holder still counts on it", SHORTEST_SAFE_S)
 
 
-class Origin(NamedTuple):
-    """The tag of the cluster that granted a lease (see `Cluster.life`), and the process that holds the lease."""
-
-    cluster_tag: int = 0
-    pid: int = 0
-
-
-def origin_of(cluster: Cluster) -> Origin:
-    """Record the origin before requesting a lease. Afterwards, another call may already have switched to a re-created cluster."""
-    if not cluster.life:
-        cluster.execute(b"")  # changes nothing
-    return Origin(cluster.life, os.getpid())
-
-
-async def origin_of_async(cluster: AsyncCluster) -> Origin:
-    """`origin_of` for asyncio."""
-    if not cluster.life:
-        await cluster.execute(b"")
-    return Origin(cluster.life, os.getpid())
-
-
-def grantor(cluster: C, origin: Origin) -> C:
-    """Return the cluster for calls about a lease of this `origin`. Raises ClusterClosed in a forked
-    child, and ClusterReset if the cluster was re-created.
-
-    A re-created cluster issues the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
-    """
-    if origin.pid != os.getpid():
-        raise ClusterClosed("this lease belongs to the parent process, so a forked child cannot renew or end it")
-    if cluster.life != origin.cluster_tag:
-        raise ClusterReset("the cluster was re-created after it granted this lease")
-    return cast(C, cluster.in_life(origin.cluster_tag)) if isinstance(cluster, Cluster) else cluster
+def _next_renewal(grant: Grant | AsyncGrant) -> Expiry:
+    return Expiry(_interval_s(grant.seconds) - grant.used_s)
 
 
 @contextmanager
-def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator[None]:
-    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is soon repeated.
+def renewing(grant: Grant, renew: Callable[[], bool]) -> Iterator[None]:
+    """In the block, a thread calls `renew` three times in each lease, until it returns False.
 
-    A lease counts from the beginning of the call that asks for it, and so do the intervals. `used_s`: how long ago the first one began.
+    A block that raises waits briefly for an outstanding renewal, which would postpone a job if it came after its return.
     Ctrl-C may come at any step. Inside a `Thread` or an `Event`, it could become a RuntimeError, or leave a lock taken.
     """
-    ends, running, pid, interval_s = SimpleQueue[None](), RLock(), os.getpid(), _interval_s(lease)
+    ends, exited = SimpleQueue[None](), SimpleQueue[None]()
 
     def run(due: Expiry) -> None:
-        with running:
-            while True:
-                with suppress(Empty):
-                    return ends.get(timeout=due.wait_s())
-                if not due.has_come:
-                    continue
-                due = Expiry(interval_s)
+        while grant.is_needed:
+            with suppress(Empty):
+                ends.get(timeout=due.wait_s())
+            if grant.is_needed and due.has_come:
                 try:
                     if not renew():
-                        return None
+                        break
+                    due = _next_renewal(grant)
+                except (ClusterClosed, ClusterReset):
+                    break
                 except StrettoError:
-                    due = Expiry(min(due.wait_s(), _AGAIN_S))
+                    due = Expiry(RETRY_S)
+        exited.put(None)
 
+    has_raised = False
     try:
-        start_new_thread(run, (Expiry(interval_s - used_s),))
+        start_new_thread(run, (_next_renewal(grant),))
+        has_raised = True
         yield
+        has_raised = False
     finally:
+        grant.is_needed = False
         ends.put(None)
-        if os.getpid() == pid and not sys.is_finalizing():  # else the thread is gone, and may have left its lock taken
-            with running:  # a renewal that came after the lease was given back would take it again
-                pass
+        if has_raised and os.getpid() == grant.origin.pid and not sys.is_finalizing():  # else the thread is gone
+            with suppress(Empty):
+                exited.get(timeout=grant.hedge_s)
 
 
 @asynccontextmanager
-async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, used_s: float) -> AsyncIterator[None]:
+async def renewing_async(grant: AsyncGrant, renew: Callable[[], Awaitable[bool]]) -> AsyncIterator[None]:
     """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`.
 
     A shutdown cancels all tasks and waits for them, while the block may go on to clean up. A new task then takes over the renewals.
     """
-    ends, holder, interval_s = asyncio.Event(), asyncio.current_task(), _interval_s(lease)
+    ends, holder = asyncio.Future[None](), asyncio.current_task()
     task: asyncio.Task[None]
 
     async def run(due: Expiry) -> None:
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(due.wait_s()):
-                    await ends.wait()
-                return
-            if not due.has_come:
-                continue
-            due = Expiry(interval_s)
-            try:
-                if not await renew():
-                    return
-            except StrettoError:
-                due = Expiry(min(due.wait_s(), _AGAIN_S))
+        while grant.is_needed:
+            await asyncio.wait([ends], timeout=due.wait_s())
+            if grant.is_needed and due.has_come:
+                try:
+                    if not await renew():
+                        break
+                    due = _next_renewal(grant)
+                except (ClusterClosed, ClusterReset):
+                    break
+                except StrettoError:
+                    due = Expiry(RETRY_S)
 
     def start(due: Expiry) -> asyncio.Task[None]:
         started = asyncio.create_task(run(due))
@@ -155,17 +122,20 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
 
     def replace_if_cancelled(ended: asyncio.Task[None]) -> None:
         nonlocal task
-        if ended.cancelled() and not ends.is_set() and holder is not None and not holder.done():
+        if ended.cancelled() and grant.is_needed and holder is not None and not holder.done():
             task = start(Expiry(0))
 
-    task = start(Expiry(interval_s - used_s))
+    task = start(_next_renewal(grant))
     try:
         yield
+    except BaseException:
+        grant.is_needed = False
+        ends.set_result(None)
+        await asyncio.wait([task], timeout=grant.hedge_s)
+        raise
     finally:
-        ends.set()
-        await asyncio.gather(task, return_exceptions=True)  # a renewal that came after the lease was given back would take it again
-        if not task.cancelled():
-            task.result()
+        grant.is_needed = False
+        task.cancel()
 
 
 class Block(_GeneratorContextManager[T]):

@@ -27,30 +27,18 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from time import clock_gettime
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from stretto.batteries.keepalive import (
-    Origin,
-    block,
-    grantor,
-    milliseconds,
-    origin_of,
-    origin_of_async,
-    renewing,
-    renewing_async,
-    unless_cancelled,
-)
+from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
+from stretto.batteries.lease_calls import AsyncGrant, Grant, now, origin_of, origin_of_async
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.batteries.watches import changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
-from stretto.client.timeouts import BOOT_CLOCK
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError
-from stretto.core.leases import reliable_s
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
@@ -189,11 +177,6 @@ def _lasts_ms(leases: Sequence[Lease], now_ns: int) -> int:
     return -(-(min(lease.ends_ns for lease in leases) - now_ns) // 1_000_000)
 
 
-def _now() -> float:
-    """Seconds by a clock that goes on while this machine sleeps, as leases do."""
-    return clock_gettime(BOOT_CLOCK)
-
-
 class HeldLock:
     """A lock that is held. `token`: higher than those of all previous holders."""
 
@@ -206,7 +189,7 @@ class HeldLock:
     @property
     def left_s(self) -> float:
         """The remaining lease time in seconds, by this machine's clock, less the margin of `stretto.core.leases`."""
-        return max(0.0, self._until - _now()) if self._process == os.getpid() else 0.0
+        return max(0.0, self._until - now()) if self._process == os.getpid() else 0.0
 
     @property
     def is_held(self) -> bool:
@@ -223,8 +206,8 @@ class HeldLock:
         self._until = until if self._until else 0
 
 
-_Granted = tuple[HeldLock, Origin]
-"""A lock, and the origin of its lease."""
+_Granted = tuple[HeldLock, Grant]
+_AsyncGranted = tuple[HeldLock, AsyncGrant]
 
 
 @block
@@ -248,28 +231,30 @@ def hold(
     outage; if that lasts until the timeout, the last call's OutcomeUnknown is raised. Such a call may take the lock until `ttl` has passed.
     """
     _check_ttl(milliseconds(ttl))
-    lock, origin = _acquire(cluster, name, ttl, timeout, permits if places is None else places, value)
+    lock, grant = _acquire(cluster, name, ttl, timeout, permits if places is None else places, value)
 
     def renew() -> bool:
-        began = _now()
         try:
-            is_held = lock.is_held and grantor(cluster, origin).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and grant.renew()
         except ClusterReset:
             is_held = False  # the lease is gone with the state
-        lock.renewed(began + reliable_s(ttl) if is_held else 0)
+        lock.renewed(grant.until if is_held else 0)
         return is_held
 
+    is_interrupted = is_gone = False
     try:
-        with renewing(renew, ttl, reliable_s(ttl) - lock.left_s):
+        with renewing(grant, renew):
             yield lock
             lock.check()
+    except BaseException as error:
+        is_interrupted = not isinstance(error, Exception)
+        raise
     finally:
-        until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
         with suppress(StrettoError):  # then the lease ends by itself
-            is_gone = not grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
-        _last_release.set((name, _now()))
-    _check_end(name, was_recreated=cluster.life != origin.cluster_tag, ended_early=is_gone and _now() < until)
+            is_gone = not grant.end(Locks.release_lock, name, lock.token, persists=not is_interrupted)
+        _last_release.set((name, now()))
+    _check_end(name, was_recreated=cluster.life != grant.origin.cluster_tag, ended_early=is_gone and grant.left_s > 0)
 
 
 def _check_end(name: str, was_recreated: bool, ended_early: bool) -> None:
@@ -284,12 +269,12 @@ def _check_end(name: str, was_recreated: bool, ended_early: bool) -> None:
 def _wait_for(kind: type[W], name: str, timeout: float | None, permits: int) -> Iterator[W]:
     """Callers with different `permits` have different queues, since one may get the lock while the other cannot."""
     topic, (released, released_at) = changes_of(Locks.lock_holders, name), _last_release.get()
-    is_loop = released == name and _now() - released_at < _YIELD_S
-    yields = is_loop and _now() - _last_yield.get() > _YIELD_INTERVAL_S
+    is_loop = released == name and now() - released_at < _YIELD_S
+    yields = is_loop and now() - _last_yield.get() > _YIELD_INTERVAL_S
     with closing(kind(topic, f"{topic} {permits}", timeout, ignored=(TAKEN,), yields=yields)) as wait:
         yield wait
     if yields and (permits > 1 or not wait.was_behind):
-        _last_yield.set(_now())
+        _last_yield.set(now())
 
 
 def _not_locked(name: str, timeout: float | None) -> NotLocked:
@@ -306,24 +291,41 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, per
 
 def _try(cluster: Cluster, name: str, ttl: float, permits: int, value: str) -> tuple[_Granted | None, float]:
     """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
-    origin, until = origin_of(cluster), _now() + reliable_s(ttl)
-    token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), permits, value)
-    if token and _now() >= until:  # the reply took longer than the lease, so another client may have the lock by now
-        grantor(cluster, origin).call(Locks.release_lock, name, token)
+    origin, began, ttl_ms = origin_of(cluster), now(), round(ttl * 1_000)
+    token, taken_ms = cluster.call(Locks.acquire_lock, name, ttl_ms, permits, value)
+    if not token:
+        return None, taken_ms / 1_000
+    grant = Grant(cluster, origin, ttl, began, (Locks.renew_lock, name, token, ttl_ms))
+    if grant.left_s and grant.is_half_used:
+        grant.renew()
+    if not grant.left_s:  # the reply took longer than the lease, so another client may have the lock by now
+        grant.end(Locks.release_lock, name, token)
         return None, _AGAIN_S
-    return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000
+    return (HeldLock(name, token, grant.until), grant), 0
 
 
-async def _try_async(cluster: AsyncCluster, name: str, ttl: float, permits: int, value: str) -> tuple[_Granted | None, float]:
-    origin, until = await origin_of_async(cluster), _now() + reliable_s(ttl)
-    token, taken_ms = await unless_cancelled(
-        cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), permits, value),
-        lambda taken: grantor(cluster, origin).call(Locks.release_lock, name, taken[0]),
-    )
-    if token and _now() >= until:
-        await grantor(cluster, origin).call(Locks.release_lock, name, token)
+async def _try_async(cluster: AsyncCluster, name: str, ttl: float, permits: int, value: str) -> tuple[_AsyncGranted | None, float]:
+    origin, began, ttl_ms = await origin_of_async(cluster), now(), round(ttl * 1_000)
+
+    async def ask() -> tuple[_AsyncGranted | None, float]:
+        token, taken_ms = await cluster.call(Locks.acquire_lock, name, ttl_ms, permits, value)
+        if not token:
+            return None, taken_ms / 1_000
+        grant = AsyncGrant(cluster, origin, ttl, began, (Locks.renew_lock, name, token, ttl_ms))
+        if grant.left_s and grant.is_half_used:
+            await grant.renew()
+        return (HeldLock(name, token, grant.until), grant), 0
+
+    async def release(granted: _AsyncGranted | None) -> None:
+        if granted is not None:
+            lock, grant = granted
+            await grant.end(Locks.release_lock, name, lock.token)
+
+    granted, retry_s = await unless_cancelled(ask(), lambda reply: release(reply[0]))
+    if granted is not None and not granted[0].is_held:
+        await release(granted)
         return None, _AGAIN_S
-    return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000
+    return granted, retry_s
 
 
 @asynccontextmanager
@@ -339,31 +341,33 @@ async def hold_async(
 ) -> AsyncIterator[HeldLock]:
     """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
     _check_ttl(milliseconds(ttl))
-    lock, origin = await _acquire_async(cluster, name, ttl, timeout, permits if places is None else places, value)
+    lock, grant = await _acquire_async(cluster, name, ttl, timeout, permits if places is None else places, value)
 
     async def renew() -> bool:
-        began = _now()
         try:
-            is_held = lock.is_held and await grantor(cluster, origin).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and await grant.renew()
         except ClusterReset:
             is_held = False  # the lease is gone with the state
-        lock.renewed(began + reliable_s(ttl) if is_held else 0)
+        lock.renewed(grant.until if is_held else 0)
         return is_held
 
+    is_interrupted = is_gone = False
     try:
-        async with renewing_async(renew, ttl, reliable_s(ttl) - lock.left_s):
+        async with renewing_async(grant, renew):
             yield lock
             lock.check()
+    except BaseException as error:
+        is_interrupted = not isinstance(error, Exception)
+        raise
     finally:
-        until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
-        with suppress(StrettoError):
-            is_gone = not await grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
-        _last_release.set((name, _now()))
-    _check_end(name, was_recreated=cluster.life != origin.cluster_tag, ended_early=is_gone and _now() < until)
+        with suppress(StrettoError):  # then the lease ends by itself
+            is_gone = not await grant.end(Locks.release_lock, name, lock.token, persists=not is_interrupted)
+        _last_release.set((name, now()))
+    _check_end(name, was_recreated=cluster.life != grant.origin.cluster_tag, ended_early=is_gone and grant.left_s > 0)
 
 
-async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, permits: int, value: str) -> _Granted:
+async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, permits: int, value: str) -> _AsyncGranted:
     with _wait_for(AsyncWait, name, timeout, permits) as wait:
         while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, permits, value))) is None:
             if wait.is_over:

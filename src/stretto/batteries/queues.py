@@ -14,22 +14,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from enum import Enum
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 import msgspec
 
-from stretto.batteries.keepalive import (
-    Origin,
-    block,
-    grantor,
-    milliseconds,
-    origin_of,
-    origin_of_async,
-    renewing,
-    renewing_async,
-    unless_cancelled,
-)
+from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
+from stretto.batteries.lease_calls import AsyncGrant, Call, Grant, now, origin_of, origin_of_async
 from stretto.batteries.waiting import AsyncWait, Expiry, Wait
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -37,6 +29,8 @@ from stretto.core.errors import ApplicationError, StrettoError
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
+
+T = TypeVar("T")
 
 DEAD = "/dead"
 """The suffix of the queue that receives the jobs which were tried too often."""
@@ -215,9 +209,13 @@ class _Overdue:
             raise NoJob(f"there was no job in the queue {self._queue!r} for {self._timeout:g} seconds")
 
 
-def _with_pause(job: Job | int) -> tuple[Job | int, float]:
-    """A result of `take_job`, and the seconds until the next call."""
-    return job, 0 if isinstance(job, Job) else min(job / 1_000, _LONGEST_PAUSE_S)
+def _with_pause(taken: T) -> tuple[T, float]:
+    """A job or the milliseconds that `take_job` has returned, and the seconds until the next call."""
+    return taken, min(taken / 1_000, _LONGEST_PAUSE_S) if isinstance(taken, int) else 0
+
+
+def _return_call(job: Job, delay_s: float) -> Call:
+    return Queues.return_job, job.number, job.attempt, round(delay_s * 1_000)
 
 
 @block
@@ -236,33 +234,24 @@ def take(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     topic, overdue = topic_of(queue), _Overdue(queue, timeout)
-    end, origin = Expiry(lease), Origin()
-
-    def ask() -> tuple[Job | int, float]:
-        nonlocal end, origin
-        origin, end = origin_of(cluster), Expiry(lease)
-        return _with_pause(_take(cluster, queue, end, origin))
-
     with closing(Wait(topic, topic, timeout)) as wait:
-        while not isinstance(job := wait.attempt(cluster, ask), Job):
+        while isinstance(taken := wait.attempt(cluster, partial(_take, cluster, queue, lease)), int):
             if wait.is_over:
-                overdue.check(job)
-    number, attempt, last = job.number, job.attempt, monotonic() + longest
+                overdue.check(taken)
+    (job, grant), last = taken, monotonic() + longest
 
     def renew() -> bool:
-        return monotonic() < last and grantor(cluster, origin).call(Queues.return_job, number, attempt, round(lease * 1_000))
+        return monotonic() < last and grant.renew()
 
-    has_failed = True
     try:
-        with renewing(renew, lease, end.passed_s()):
+        with renewing(grant, renew):
             yield job
-            has_failed = False
-            if not grantor(cluster, origin).call(Queues.finish_job, number, attempt):
-                raise _lost(job)
-    finally:
-        if has_failed:
-            with suppress(StrettoError):  # then its lease ends by itself
-                grantor(cluster, origin).call(Queues.return_job, number, attempt, round(retry * 1_000))
+    except BaseException as error:
+        with suppress(StrettoError):  # then its lease ends by itself
+            grant.end(*_return_call(job, retry), persists=isinstance(error, Exception))
+        raise
+    if not grant.end(Queues.finish_job, job.number, job.attempt):
+        raise _lost(job)
 
 
 @asynccontextmanager
@@ -273,61 +262,56 @@ async def take_async(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     topic, overdue = topic_of(queue), _Overdue(queue, timeout)
-    end, origin = Expiry(lease), Origin()
-
-    async def ask() -> tuple[Job | int, float]:
-        nonlocal end, origin
-        origin, end = await origin_of_async(cluster), Expiry(lease)
-        return _with_pause(await _take_async(cluster, queue, end, origin))
-
     with closing(AsyncWait(topic, topic, timeout)) as wait:
-        while not isinstance(job := await wait.attempt(cluster, ask), Job):
+        while isinstance(taken := await wait.attempt(cluster, partial(_take_async, cluster, queue, lease)), int):
             if wait.is_over:
-                overdue.check(job)
-    number, attempt, last = job.number, job.attempt, monotonic() + longest
+                overdue.check(taken)
+    (job, grant), last = taken, monotonic() + longest
 
     async def renew() -> bool:
-        return monotonic() < last and await grantor(cluster, origin).call(Queues.return_job, number, attempt, round(lease * 1_000))
+        return monotonic() < last and await grant.renew()
 
-    has_failed = True
     try:
-        async with renewing_async(renew, lease, end.passed_s()):
+        async with renewing_async(grant, renew):
             yield job
-            has_failed = False
-            if not await grantor(cluster, origin).call(Queues.finish_job, number, attempt):
-                raise _lost(job)
-    finally:
-        if has_failed:
-            with suppress(StrettoError):
-                await grantor(cluster, origin).call(Queues.return_job, number, attempt, round(retry * 1_000))
+    except BaseException as error:
+        with suppress(StrettoError):  # then its lease ends by itself
+            await grant.end(*_return_call(job, retry), persists=isinstance(error, Exception))
+        raise
+    if not await grant.end(Queues.finish_job, job.number, job.attempt):
+        raise _lost(job)
 
 
 def _lost(job: Job) -> JobLost:
     return JobLost(f"the lease of job {job.number} of the queue {job.queue!r} ended before it was done; another worker may do it again")
 
 
-def _take(cluster: Cluster, queue: str, end: Expiry, origin: Origin) -> Job | int:
-    """Call `take_job`. If its reply comes after the lease's `end`, another worker may have the job by now; a renewal shows that."""
-    lease_ms = round(end.seconds * 1_000)
-    job = cluster.call(Queues.take_job, queue, lease_ms)
-    if not isinstance(job, Job) or not end.has_come:
-        return job
-    return job if grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+def _take(cluster: Cluster, queue: str, lease: float) -> tuple[tuple[Job, Grant] | int, float]:
+    """Call `take_job`. If its reply is late, another worker may have the job by now or soon; a renewal settles that."""
+    origin, end = origin_of(cluster), Expiry(lease)
+    job = cluster.call(Queues.take_job, queue, round(lease * 1_000))
+    if not isinstance(job, Job):
+        return _with_pause(job)
+    grant = Grant(cluster, origin, lease, now() - end.passed_s(), _return_call(job, lease))
+    return _with_pause((job, grant) if not grant.is_half_used or grant.renew() else 1)
 
 
-async def _take_async(cluster: AsyncCluster, queue: str, end: Expiry, origin: Origin) -> Job | int:
-    async def ask() -> Job | int:
-        lease_ms = round(end.seconds * 1_000)
-        job = await cluster.call(Queues.take_job, queue, lease_ms)
-        if not isinstance(job, Job) or not end.has_come:
+async def _take_async(cluster: AsyncCluster, queue: str, lease: float) -> tuple[tuple[Job, AsyncGrant] | int, float]:
+    origin, end = await origin_of_async(cluster), Expiry(lease)
+
+    async def ask() -> tuple[Job, AsyncGrant] | int:
+        job = await cluster.call(Queues.take_job, queue, round(lease * 1_000))
+        if not isinstance(job, Job):
             return job
-        return job if await grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+        grant = AsyncGrant(cluster, origin, lease, now() - end.passed_s(), _return_call(job, lease))
+        return (job, grant) if not grant.is_half_used or await grant.renew() else 1
 
-    async def give_back(job: Job | int) -> None:
-        if isinstance(job, Job):
-            await grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt)
+    async def give_back(taken: tuple[Job, AsyncGrant] | int) -> None:
+        if not isinstance(taken, int):
+            job, grant = taken
+            await grant.end(*_return_call(job, 0))
 
-    return await unless_cancelled(ask(), give_back)
+    return _with_pause(await unless_cancelled(ask(), give_back))
 
 
 if not TYPE_CHECKING:  # keeps the previous names of the limits working
