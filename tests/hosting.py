@@ -91,7 +91,8 @@ class Processes:
         return self.folder / f"replica-{index}.log"
 
     def _is_in_service(self, index: int) -> bool:
-        return bool(self.wait_for(index).get("in_service", True))
+        metrics = self.wait_for(index)
+        return metrics.get("in_service", True) and not metrics.get("is_new")
 
     def wait_for(self, index: int) -> dict[str, Any]:
         deadline = time.monotonic() + 60
