@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from stretto import catalog
 from stretto.client.async_cluster import AsyncCluster
-from stretto.client.calls import ServiceLoader
+from stretto.client.calls import ServiceLoader, with_codec
 from stretto.client.cluster import Cluster
 from stretto.client.embedded.cluster import EmbeddedCluster
 from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
@@ -52,7 +52,8 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
         config = _from_environment()
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
-        return Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
+        cluster = Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
+        return with_codec(cluster, embedded.replica.inspector.codec)
     if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         return Cluster.over(gateway)
     if isinstance(config, str) and is_url(config):
@@ -72,7 +73,8 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
         config = _from_environment()
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
-        return AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
+        cluster = AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
+        return with_codec(cluster, embedded.replica.inspector.codec)
     if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         from stretto.client.http.asynchronous import AsyncHttpConnection
 

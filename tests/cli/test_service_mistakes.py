@@ -57,7 +57,7 @@ def source(tmp_path, monkeypatch):
 
 
 def test_commands_name_a_mutable_attribute(source):
-    source.write_text(SHOP.replace("frozen=True", ""))
+    source.write_text(SHOP.replace("Account()", "iter(range(9))"))
     for command in ("cluster init --service shop:Shop", "cluster up", "status"):
         output = " ".join(run(command).split())
         assert output.count("Shop.account is mutable") == 1

@@ -1,10 +1,11 @@
-"""Attributes that can hold state outside the containers get a warning, and constants get none."""
+"""An attribute that cannot be watched for changes gets a warning if its type suggests state."""
 
 import itertools
 import logging
 import re
 from dataclasses import dataclass
 from random import Random
+from threading import Lock
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
@@ -14,6 +15,8 @@ import pytest
 from stretto import Cell, Service, operation
 from stretto.services.service import ServiceMachine
 from stretto.testing import local
+
+LARGE = bytes(100_000)
 
 
 @dataclass(slots=True)
@@ -52,7 +55,9 @@ def shop_with(value, *, in_class=False):
 
 
 @pytest.mark.parametrize("in_class", [False, True])
-@pytest.mark.parametrize("value", [Account(), Record(), SimpleNamespace(), (1, Account()), Frozen(Record()), itertools.count(), Random(1)])
+@pytest.mark.parametrize(
+    "value", [Account(LARGE), Record(LARGE), SimpleNamespace(lock=Lock()), (LARGE, Random(1)), Frozen(Record(LARGE)), itertools.count()]
+)
 def test_one_warning_names_the_attribute_and_the_remedy(value, in_class):
     with pytest.warns(UserWarning, match=r"Shop.account is mutable.*Keep state in a Cell") as caught:
         shop = local(shop_with(value, in_class=in_class))
@@ -60,7 +65,7 @@ def test_one_warning_names_the_attribute_and_the_remedy(value, in_class):
     assert shop.visit() == 1
 
 
-@pytest.mark.parametrize("value", [Frozen([]), ({},)])
+@pytest.mark.parametrize("value", [Frozen([LARGE]), ({}, LARGE)])
 def test_a_nested_collection_is_state_in_an_instance_and_a_table_in_a_class(value):
     with pytest.warns(UserWarning, match="Shop.account is mutable"):
         ServiceMachine(shop_with(value))
@@ -68,7 +73,20 @@ def test_a_nested_collection_is_state_in_an_instance_and_a_table_in_a_class(valu
 
 
 @pytest.mark.parametrize(
-    "value", ["text", Frozen((1, 2)), FrozenRecord(), Account, MappingProxyType({}), re.compile("a"), logging.getLogger("shop"), range(3)]
+    "value",
+    [
+        "text",
+        LARGE,
+        Account(),
+        Random(1),
+        Frozen((1, 2)),
+        FrozenRecord(),
+        Account,
+        MappingProxyType({}),
+        re.compile("a"),
+        logging.getLogger("shop"),
+        range(3),
+    ],
 )
 def test_constants_are_not_reported(value):
     assert ServiceMachine(shop_with(value)).mutable_attributes == []

@@ -1,6 +1,7 @@
 """A class with `ordered_dicts` keeps the order of its dicts, and any other class sorts them."""
 
 from collections import OrderedDict
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, TypedDict
 
@@ -66,7 +67,7 @@ def store_of(declared, initial, ordered, before=None):
         @operation
         def put(self, value: declared) -> None:
             self.map[0] = value
-            self.list.insert(0, value)
+            self.list.insert(0, deepcopy(value))
             self.publish("put", value)
 
         @query

@@ -607,8 +607,9 @@ def test_a_caller_is_warned_of_fields_that_do_not_arrive() -> None:
 
     assert local(Club).join((Person("Ada"), {"name": "Bob"}), 1) == 2
     for person, lost in (Member("Ada", 1, 2), "number"), ({"name": "Ada", "aeg": 1}, "aeg"):
-        with pytest.warns(UserWarning, match=f"Club.join: .*'{lost}'"):
+        with pytest.warns(UserWarning, match="Club.join: ") as caught:
             assert local(Club).join([Person("Bob"), person], 1) == 2
+        assert f"the field {lost!r}" in str(caught[0].message)
 
 
 @pytest.mark.parametrize("cached", [functools.cached_property, functools.cache, lambda method: property(functools.cache(method))])

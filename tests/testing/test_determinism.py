@@ -131,7 +131,8 @@ def test_state_in_an_ordinary_object_is_named_and_left_as_it_is():
             return self.account.balance
 
     bank = checked(Bank)
-    bank.deposit(100)
+    with pytest.warns(UserWarning, match=r"Bank.(calls|shared|account) is mutable"):
+        bank.deposit(100)
     with pytest.warns(UserWarning, match=r"Bank.balance is not deterministic.*value of Bank.account differs.*in a container"):
         assert bank.balance() == 100
     assert (Bank.calls, Bank.shared.balance) == ([100], 100)

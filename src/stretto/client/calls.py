@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from functools import cache, cached_property, partial, update_wrapper
 from types import MethodType
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -101,6 +101,15 @@ class Calls:
         if names:
             self._methods[method] = known
         return known
+
+
+C = TypeVar("C", bound=Calls)
+
+
+def with_codec(handle: C, codec: ServiceCodec) -> C:
+    """Let a new handle, which knows its service, encode all calls with this codec."""
+    handle._codec_of = lambda service: codec
+    return handle
 
 
 def described_as(function: Any, call: Callable[..., Any]) -> Callable[..., Any]:

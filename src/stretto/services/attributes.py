@@ -6,10 +6,11 @@ Values are classified by `type`, since `isinstance` would evaluate a lazy proxy.
 from __future__ import annotations
 
 import dataclasses
+import pickle
 from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
 from io import IOBase
 from random import Random
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -24,6 +25,9 @@ _MAX_DEPTH = 5
 _MAX_ITEMS = 100
 """How many items of a tuple are searched. A large table must not delay a replica."""
 
+_MAX_FINGERPRINT_BYTES = 65_536
+"""A larger object has no fingerprint, since a replica takes them anew for each status report."""
+
 
 def plain_attributes(service: Any) -> dict[str, Any]:
     """The attributes of a service and its classes, without containers and special names."""
@@ -32,12 +36,51 @@ def plain_attributes(service: Any) -> dict[str, Any]:
 
 
 def mutable_attributes(service: Any) -> list[str]:
-    """The attributes that probably hold state, as `Class.name`. Lists, dicts and sets in the class body count as constant tables."""
+    """The attributes, as `Class.name`, that cannot be watched for changes, and whose types suggest state.
+
+    Lists, dicts and sets in the class body count as constant tables.
+    """
     return [
         f"{type(service).__name__}.{name}"
         for name, value in plain_attributes(service).items()
-        if is_mutable(value, count_collections=name in vars(service))
+        if is_mutable(value, count_collections=name in vars(service)) and fingerprint(value) is None
     ]
+
+
+def fingerprint(value: Any) -> bytes | None:
+    """Bytes that change when an object's data does; None if it is large or cannot be pickled."""
+    buffer = _BoundedBuffer()
+    try:
+        _DataPickler(buffer).dump(value)
+    except MemoryError:  # says nothing about the object
+        raise
+    except Exception:
+        return None
+    return bytes(buffer)
+
+
+def is_data(value: Any) -> bool:
+    """Whether a value may hold a service's data: it is no code, no object of Stretto and no proxy, which pickling would evaluate."""
+    kind = type(value)
+    if _is_reference(value) or issubclass(kind, ModuleType) or str(kind.__module__).startswith("stretto."):
+        return False
+    return not any("__class__" in vars(base) for base in kind.__mro__[:-1])
+
+
+class _BoundedBuffer(bytearray):
+    def write(self, data: Any) -> None:
+        if len(self) + len(data) > _MAX_FINGERPRINT_BYTES:
+            raise OverflowError
+        self.extend(data)
+
+
+class _DataPickler(pickle.Pickler):
+    """Writes an empty text in place of everything that is no data."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if issubclass(type(value), Iterator):  # whether one can be pickled depends on the version of Python
+            raise pickle.PicklingError
+        return NotImplemented if value is str or is_data(value) else (str, ())
 
 
 def is_mutable(value: Any, *, count_collections: bool = True, depth: int = 0) -> bool:

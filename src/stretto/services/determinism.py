@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import io
-import pickle
 import warnings
 from collections import deque
 from contextlib import suppress
 from copy import deepcopy
-from types import ModuleType
 from typing import Any, NamedTuple
 
 from stretto.core.state_machine import Undo, comparable, name_in
-from stretto.services.attributes import is_mutable, plain_attributes
+from stretto.services.attributes import fingerprint, is_mutable, plain_attributes
 from stretto.services.service import Service, newest
-from stretto.services.undo_log import Container
 from stretto.services.values.encoding import encode_value
 from stretto.services.versions import SINCE_MARK
 from stretto.services.writes import WriteRecorder
@@ -113,7 +109,7 @@ class DeterminismCheck:
 
     def _differing_attributes(self) -> list[str]:
         theirs, ours = vars(self._service), vars(self._machine.service)
-        return [name for name in self._unshared if _fingerprint(theirs.get(name)) != _fingerprint(ours.get(name))]
+        return [name for name in self._unshared if fingerprint(theirs.get(name)) != fingerprint(ours.get(name))]
 
 
 def _is_plain_object(value: Any) -> bool:
@@ -131,20 +127,3 @@ def _difference(first: _Effects, second: _Effects) -> str:
         names = sorted({name for name, _ in first.writes.items() ^ second.writes.items()})
         effect = f"wrote different data to {', '.join(names)}"
     return f"when it was undone and executed again, it {effect}"
-
-
-class _DataPickler(pickle.Pickler):
-    """Serializes only the data of an object, without the code and the containers to which it refers."""
-
-    def persistent_id(self, value: Any) -> str | None:
-        return "omitted" if callable(value) or issubclass(type(value), Container | Service | ModuleType) else None
-
-
-def _fingerprint(value: Any) -> bytes | None:
-    """Bytes by which objects without `__eq__` can be compared; None if the object cannot be serialized."""
-    buffer = io.BytesIO()
-    try:
-        _DataPickler(buffer).dump(value)
-    except Exception:
-        return None
-    return buffer.getvalue()

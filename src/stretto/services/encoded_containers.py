@@ -32,13 +32,15 @@ keep_whole(__name__)
 class WorkingCopies:
     """The working copies of one service. They are tracked from its creation until `close`, and then within `run` and `tracking`."""
 
-    __slots__ = ("_journal", "copies", "is_open", "is_used", "on_write_back", "ordered_dicts")
+    __slots__ = ("_journal", "copies", "initial", "is_open", "is_used", "on_write_back", "ordered_dicts")
 
     def __init__(self, journal: Journal, ordered_dicts: bool) -> None:
         self._journal = journal
         self.ordered_dicts = ordered_dicts
         self.copies: dict[tuple[int, Any], tuple[Any, Any, Any]] = {}
         """By the ID of a container and a key within it: the container, the location of the value, and the copy."""
+        self.initial: list[tuple[Container, Any]] = []
+        """What `stored` gave at the end of `__init__`."""
         self.is_open = True
         self.is_used = False
         """Whether any container has mutable values."""
@@ -86,9 +88,14 @@ class WorkingCopies:
 
     def close(self) -> None:
         """Write back the changes of `__init__`."""
+        self.initial = self.stored()
         self._write_back()
         self.is_open = False
         self.copies.clear()
+
+    def stored(self) -> list[tuple[Container, Any]]:
+        """The copies that would be written back now, with their containers."""
+        return [(owner, value) for owner, key, value in self.copies.values() if not isinstance(owner, Map) or key in owner._items]
 
     def get(self, container: Any, key: Any, location: Any, stored: Raw, decode: Callable[[Raw], Any]) -> Any:
         """Return the working copy of a stored value. Outside an operation, each call returns a new copy."""

@@ -18,6 +18,7 @@ from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
+from stretto.services.constants import ConstantWatch
 from stretto.services.deep_stack import on_own_stack, with_reserve
 from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
 from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, may_hide_overflow, release_locals
@@ -76,7 +77,8 @@ class ServiceMachine:
         for old, new in pairwise(self._instances):
             check_successor(old, new)
             new.context.events = self.events
-        self.mutable_attributes = self._instances[-1].mutable_attributes
+        self._mutable_attributes = set(self._instances[-1].mutable_attributes)
+        self._constants = [ConstantWatch(instance.service) for instance in self._instances]
         self.on_mistake: Callable[[BaseException, str], None] = MistakeLog()
         self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
@@ -85,6 +87,12 @@ class ServiceMachine:
         self._bind(self._instances[0])
         self.version = 1
         self.set_cluster_version(CLUSTER_VERSION)
+
+    @property
+    def mutable_attributes(self) -> list[str]:
+        """The objects outside the containers that have changed, or that cannot be watched and look mutable."""
+        self._mutable_attributes.update(self._constants[self._index_of(self.version)].take_changed())
+        return sorted(self._mutable_attributes)
 
     def _bind(self, instance: ServiceInstance) -> None:
         """Send calls to this instance. Its fields are copied, since every call reads them."""
@@ -114,6 +122,11 @@ class ServiceMachine:
         instance.show(version)
         self._run = {method.call_type: self._if_active(method, method.run) for method in self._methods.values()}
         self._run_deep = {method.call_type: self._if_active(method, method.run_deep) for method in self._methods.values()}
+
+    def replace_methods(self, methods: dict[str, Method]) -> None:
+        """Run these in place of the active class's methods. Tests observe calls so, at no cost to replicas."""
+        self._methods = methods
+        self._show(self.version)
 
     def _if_active(self, method: Method, run: Runner) -> Runner:
         if not has(self.version, method):

@@ -86,6 +86,9 @@ class Method:
     encode_call: Callable[[Any], bytes]
     decode_call: Callable[[bytes], Any]
     decode_result: Callable[[bytes], Any]
+    encode_result: Callable[[Any], bytes]
+    make_runners: Callable[[Callable[[Any], bytes]], tuple[Runner, Runner]]
+    """Generates `run` and `run_deep` for an encoder of the result."""
     added_parameters: int = 0
     """How many of the last parameters a `previous` class lacks."""
 
@@ -198,7 +201,8 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ord
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
     encode_result = _encoder(result_type, encode_any_result, ordered_dicts)
-    run, run_deep = _runners(name, mark, function, parameters, result_type, decode_result, encode_result)
+    make_runners = partial(_runners, name, mark, function, parameters, result_type, decode_result)
+    run, run_deep = make_runners(encode_result)
     return Method(
         name=name,
         where=where,
@@ -216,6 +220,8 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ord
         encode_call=_encoder(call_type, encode_any, ordered_dicts),
         decode_call=decode_call,
         decode_result=decode_result,
+        encode_result=encode_result,
+        make_runners=make_runners,
     )
 
 

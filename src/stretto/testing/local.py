@@ -11,7 +11,8 @@ from stretto.client.calls import described_as
 from stretto.client.embedded.cluster import clock_step_ns
 from stretto.core.errors import OperationFailed
 from stretto.services.determinism import DeterminismCheck
-from stretto.services.service import Service, ServiceCodec, newest
+from stretto.services.inspection import CallInspector
+from stretto.services.service import Service, newest
 
 _START_NS = 1_000_000_000
 _CALL_NS = 1_000_000
@@ -25,9 +26,10 @@ class Local:
     """
 
     def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = False) -> None:
-        self._codec = ServiceCodec(service_class)
         self._machine = newest(service_class)
         self._machine.on_mistake = self._keep_mistake
+        self._inspector = CallInspector(self._machine)
+        self._codec = self._inspector.codec
         self._mistake: BaseException | None = None
         self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
         self._random = Random(seed)
@@ -52,13 +54,14 @@ class Local:
         self._now_ns += _CALL_NS
         self._mistake = None
         entropy = self._random.getrandbits(32)
-        result, _ = self._machine.execute(operation, self._now_ns, entropy)
-        if self._determinism is not None:
-            random_state = getstate()  # a test that seeds the `random` module gets the same numbers with and without the check
-            difference = self._determinism.check(operation, self._now_ns, entropy, result)
-            setstate(random_state)
-            if difference is not None:
-                warnings.warn(f"{difference}. If a mock causes this, call local without check_determinism", stacklevel=2)
+        with self._inspector.inspecting():
+            result, _ = self._machine.execute(operation, self._now_ns, entropy)
+            if self._determinism is not None:
+                random_state = getstate()  # a test that seeds the `random` module gets the same numbers with and without the check
+                difference = self._determinism.check(operation, self._now_ns, entropy, result)
+                setstate(random_state)
+                if difference is not None:
+                    warnings.warn(f"{difference}. If a mock causes this, call local without check_determinism", stacklevel=2)
         try:
             return self._codec.decode(name, result)
         except OperationFailed as failed:
@@ -79,6 +82,8 @@ def local(service_class: type[Service], *, seed: int = 0, check_determinism: boo
 
     The clock starts at one second and moves on by a millisecond at each call, and by `advance(seconds)`. `seed`: seeds the
     service's randomness. Raises TypeError if the class is not a service.
+
+    A UserWarning names what a call changes outside the containers, and what encoding takes from its values.
 
     With `check_determinism`, each call is also executed, undone and executed again on a second instance, and a UserWarning names a
     method whose effects differ. Side effects outside the service, such as calls of a mock, then happen three times.

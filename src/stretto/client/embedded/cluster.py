@@ -17,6 +17,7 @@ from stretto.core.errors import ClusterClosed, RequestTooLarge
 from stretto.core.results import too_large
 from stretto.replication.messages import StaleReply
 from stretto.services.determinism import DeterminismCheck
+from stretto.services.inspection import CallInspector
 from stretto.services.service import Service, newest
 
 logger = logging.getLogger("stretto.client")
@@ -70,6 +71,7 @@ class EmbeddedReplica:
         self.broker = Broker(self.cluster_id)
         self._machine = newest(service_class)
         self._machine.on_mistake = _log_exception
+        self.inspector = CallInspector(self._machine)
         self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
         self._limits = limits
         self._random = Random(seed)
@@ -122,7 +124,8 @@ class EmbeddedReplica:
                 raise ClusterClosed("cannot call an embedded cluster from within one of its operations; call the method on `self`")
             try:
                 self._is_executing = True
-                yield
+                with self.inspector.inspecting():
+                    yield
             finally:
                 self._is_executing = False
 

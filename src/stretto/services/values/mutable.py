@@ -102,8 +102,8 @@ def _check_same(value: Any, decoded: Any, path: str) -> None:
         _check_parts(dict(enumerate(value)), dict(enumerate(decoded)), lambda index: f"{path}[{index}]")
     elif isinstance(value, dict) and isinstance(decoded, dict):
         _check_parts(value, decoded, lambda key: f"{path}[{key!r}]")
-    elif type(value) is type(decoded) and (attributes := _attributes(value)) is not None:
-        _check_parts(attributes, _attributes(decoded) or {}, lambda name: f"{path}.{name}")
+    elif type(value) is type(decoded) and (attributes := attributes_of(value)) is not None:
+        _check_parts(attributes, attributes_of(decoded) or {}, lambda name: f"{path}.{name}")
     elif value != decoded and (value == value or decoded == decoded):
         if type(value) is not type(decoded):
             raise ValueError(f"`{path}` is of type {type(value).__name__}, and would be read back as {type(decoded).__name__}; convert it")
@@ -129,7 +129,7 @@ def _enum_values(value: Any) -> Any:
     return value.value if isinstance(value, Enum) else value
 
 
-def _attributes(value: Any) -> dict[str, Any] | None:
+def attributes_of(value: Any) -> dict[str, Any] | None:
     """The attributes of a record, without cached properties; None if the value is no record."""
     kind: Any = type(value)
     if isinstance(value, msgspec.Struct):
