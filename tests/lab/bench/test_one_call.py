@@ -14,6 +14,7 @@ import pytest
 from stretto.cli.main import run
 from stretto.lab.bench import many_calls, one_call, sampling, windows
 from stretto.lab.bench.machine import is_optimised
+from stretto.lab.support.children import child
 from waiting import alive, wait_for
 
 HERE = Path(__file__).parents[3]
@@ -61,7 +62,7 @@ def test_the_samples_of_a_loop_in_python_are_in_the_interpreter(tmp_path):
     if not may_sample(tmp_path):
         pytest.skip("perf is not installed, or may not sample")
     program = "print('ready', flush=True); input(); sum(n * n for n in range(2_000_000)); print(flush=True); input()"
-    with windows.running([sys.executable, "-c", program]) as process:
+    with child([sys.executable, "-c", program]) as process:
         windows.wait_until_ready("a loop", process)
         with sampling.sampled([process.pid], tmp_path / "samples"):
             windows.Variant("a loop", process, []).ask("\n")

@@ -14,7 +14,8 @@ from stretto.lab.bench import caller, peers
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
-from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, running, wait_until_ready
+from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, wait_until_ready
+from stretto.lab.support.children import child
 from stretto.runtime.net.ports import free_ports
 
 CALLS = 200
@@ -32,7 +33,7 @@ Windows = list[dict[str, float]]
 def _echo(stack: ExitStack) -> Variant:
     [port] = free_ports("127.0.0.1", 1)
     where = f"{_GROUP}:{port}:{_MEMBERS}"
-    members = [stack.enter_context(running([sys.executable, "-P", caller.__file__, "serve_echo", where])) for _ in range(_MEMBERS)]
+    members = [stack.enter_context(child([sys.executable, "-P", caller.__file__, "serve_echo", where])) for _ in range(_MEMBERS)]
     for member in members:
         wait_until_ready("bare echo", member)
     return calling(stack, "bare echo", "echo", where, [member.pid for member in members])

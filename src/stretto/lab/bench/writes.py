@@ -27,7 +27,8 @@ from stretto.lab.bench.histogram import Histogram
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.peers import Servers
-from stretto.lab.bench.windows import Variant, cluster_of, running, spent_ns, wait_until_ready
+from stretto.lab.bench.windows import Variant, cluster_of, spent_ns, wait_until_ready
+from stretto.lab.support.children import child
 
 CLUSTERS = {"stretto": (), "unicast": ("--no-multicast",), "keys": ("--keys",), "multipaxos": ("--protocol", "multipaxos-batched")}
 """The systems that are Stretto, with their options of `stretto cluster init`."""
@@ -175,7 +176,7 @@ def _measure(systems: Mapping[str, tuple[Servers, Side]], load: Load, schedule: 
                 continue
             progress(f"starting the workers of {name}", None)
             command = [sys.executable, "-P", writer.__file__, servers.client, servers.address, load.kind, str(load.writers)]
-            process = stack.enter_context(running(command, side.environment()))
+            process = stack.enter_context(child(command, side.environment()))
             wait_until_ready(name, process)
             variants.append(Variant(name, process, servers.processes))
             _Series().measure(variants[-1], schedule)  # the workers connect in this window, so it does not count
