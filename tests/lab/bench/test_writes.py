@@ -17,7 +17,9 @@ from stretto.cli.main import run
 from stretto.core.errors import StrettoError
 from stretto.lab.bench import peers, writer, writes
 from stretto.lab.bench.against import own_side
-from stretto.lab.cli.bench.workers import SYSTEMS
+from stretto.lab.bench.series import Series, rows_of
+from stretto.lab.bench.sites.site import Loopback
+from stretto.lab.cli.bench.workers import ON_LOOPBACK
 from waiting import alive, wait_for
 
 SHORT = ["--pairs", "1", "--seconds", "0.2"]
@@ -28,48 +30,27 @@ def needs(peer):
         pytest.skip(f"{peer}: {reason}")
 
 
-@pytest.fixture
-def temporary(tmp_path, monkeypatch):
-    """The benchmark's directory for temporary files. No file or process may be left after the test."""
-    directory = tmp_path / "temporary"
-    directory.mkdir()
-    monkeypatch.setenv("TMPDIR", str(directory))
-    monkeypatch.setattr("tempfile.tempdir", None)
-    yield directory
-    wait_for(lambda: alive(directory) == [] and working_in(directory) == [], "all processes exit")
-    assert list(directory.iterdir()) == []
-
-
-def working_in(directory):
-    """The processes that work below this directory. Redis overwrites the environment by which `alive` would find it."""
-    found = []
-    for link in Path("/proc").glob("[0-9]*/cwd"):
-        with suppress(OSError):
-            if link.readlink().is_relative_to(directory):
-                found.append(link.parent.name)
-    return found
-
-
-def measure(name, servers):
-    schedule = writes.Schedule(rounds=1, warm_up_s=0, seconds=0.2)
-    return writes._measure({name: (servers, own_side())}, writes.Load(2, "processes"), schedule, lambda *_: None)
+def measure(site, name, servers, calls=("put",)):
+    schedule = writes.Schedule(rounds=1, warm_up_s=0, seconds=0.2, calls=calls)
+    return writes.measure(site, {name: servers}, writes.Load(2, "processes"), schedule, lambda _: None)
 
 
 @pytest.mark.thorough
 def test_every_system_is_measured_or_skipped_with_a_reason(temporary, capsys):
-    assert run(["bench", "--workers", "2", "--durability", "disk", *SHORT, "--json"]) == 0
+    assert run(["bench", "--workers", "2", "--durability", "disk", "--calls", "put,get", *SHORT, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
-    assert found["skipped"] == {name: peers.missing(peer) for name, peer in writes.PEERS.items() if peers.missing(peer)}
+    assert found["skipped"] == {peer: peers.missing(peer) for peer in peers.PEERS if peers.missing(peer)}
     systems = found["loads"]["2 processes"]
-    assert list(systems) == [name for name in SYSTEMS if name not in found["skipped"]]
-    assert all(figures["caller_cpu_us"] > 0 and figures["server_cpu_us"] > 0 for figures in systems.values())
+    assert list(systems) == [name for name in ON_LOOPBACK if name not in found["skipped"]]
+    assert all(figures["caller_cpu_us"] > 0 and figures["server_cpu_us"] > 0 for figures in found["rows"])
+    assert {"writes_s", "windows_writes_s", "latency_us", "caller_cpu_us", "server_cpu_us", "ratio"} <= systems["stretto"].keys()
 
 
 @pytest.mark.thorough
 def test_threads_tasks_and_futures_are_shown(temporary, capsys):
-    assert run(["bench", "--workers", "2:threads,1:tasks,5:futures", "--systems", "stretto,etcd", *SHORT]) == 0
+    assert run(["bench", "--workers", "2:threads,1:tasks,5:futures", "--systems", "stretto,echo", "--calls", "put,get", *SHORT]) == 0
     shown = capsys.readouterr().out
-    for text in ("2 threads", "1 task", "5 futures", "skipped: it always writes to disk"):
+    for text in ("put by 2 threads", "get by 1 task", "get by 5 futures", "echo"):
         assert text in shown
 
 
@@ -83,30 +64,28 @@ def test_another_checkout_runs_its_own_clients_and_replicas(temporary, tmp_path,
     assert run(["bench", "--workers", "1", "--systems", "unicast", "--against", str(tmp_path / "other"), *SHORT, "--json"]) == 0
     assert list(json.loads(capsys.readouterr().out)["loads"]["1 process"]) == ["unicast", "unicast (other)"]
     assert commands.read_text().count("writer.py") == 1
-    assert commands.read_text().count(" replica ") == 3
+    assert len({line for line in commands.read_text().splitlines() if " replica " in line}) == 3
 
 
 @pytest.mark.thorough
 def test_writes_reach_the_leader_of_etcd(temporary):
     needs("etcd")
     with ExitStack() as stack:
-        servers = peers.start_etcd(stack)
-        client = stack.enter_context(writer.etcd_client(int(servers.address)))
-        assert client.status().leader.name == servers.address
-        measure("etcd", servers)
+        servers = peers.Etcd(site := Loopback(stack))
+        client = stack.enter_context(writer.etcd_client(servers.target))
+        assert client.status().leader.name == "etcd-0"
+        measure(site, "etcd", servers)
         assert client.get("0:0")[0] == client.get("1:0")[0] == writer.VALUE
 
 
 @pytest.mark.thorough
 def test_a_failed_write_ends_the_benchmark(temporary):
     needs("redis")
-    import redis
-
     with ExitStack() as stack:
-        servers = peers.start_redis(stack)
-        stack.enter_context(redis.Redis(writer.HOST, int(servers.address))).config_set("maxmemory", 1)
-        with pytest.raises(StrettoError, match=r"redis: a write failed: .*maxmemory"):
-            measure("redis", servers)
+        servers = peers.Redis(site := Loopback(stack))
+        stack.enter_context(writer.redis_client(servers.target)).config_set("maxmemory", 1)
+        with pytest.raises(StrettoError, match=r"redis: a call failed on this machine: .*maxmemory"):
+            measure(site, "redis", servers)
 
 
 @pytest.mark.thorough
@@ -128,21 +107,60 @@ def test_ctrl_c_stops_all_processes(temporary, moment):
 
 def test_ratios_are_taken_within_rounds():
     rates = {"stretto": [10, 40, 90], "keys": [5, 40, 30], "keys (other)": [1, 8, 0], "redis": [0, 0, 0]}
-    series = {name: writes._Series() for name in rates}
+    series = {name: Series("put") for name in rates}
     for name, own in series.items():
         own.rates = rates[name]
-    ratios = [figures["ratio"] and (figures["ratio"]["of"], figures["ratio"]["ratio"]) for figures in writes._figures(series).values()]
+    ratios = [figures["ratio"] and (figures["ratio"]["of"], figures["ratio"]["ratio"]) for figures in rows_of(series)]
     assert ratios == [None, ("stretto", 2), ("keys", 5), None]
 
 
 def test_only_writes_that_return_within_the_window_count(monkeypatch):
     monkeypatch.setattr(writer, "monotonic", iter([9, 12, 21]).__next__)
-    window = writer.Window(iter(()), 10, 20)
+    window = writer.Window("put", iter(()), 10, 20)
     for called in (8, 9, 12):
         window.record(called)
     assert (window.latencies, window.outside) == ([3], [1, 9])
 
 
+def test_an_open_loop_counts_the_wait_for_a_slow_call(monkeypatch):
+    """Calls are due every 10 s. The first takes 25 s, and the others 1 s."""
+    elapsed = []
+    monkeypatch.setattr(writer, "monotonic", lambda: sum(elapsed))
+    monkeypatch.setattr(writer, "sleep", elapsed.append)
+    window = writer.OpenWindow("put", iter(()), 0, 45, lambda: 10)
+    for called, takes in zip(window.starts(), (25, 1, 1, 1), strict=True):
+        elapsed.append(takes)
+        window.record(called)
+    assert window.latencies == [25, 16, 7, 1]
+
+
+@pytest.mark.parametrize(
+    ("call", "counts", "share"),
+    [
+        ("put", {"last_position": 8, "delayed_requests": 2}, 0.75),
+        ("get", {"last_position": 8, "delayed_requests": 0}, 0.5),
+        ("put", {"last_position": 0, "delayed_requests": 0}, None),
+        ("put", {"last_position": 8}, None),
+    ],
+)
+def test_fast_path_share(call, counts, share):
+    series = Series(call)
+    series.add([], 1)
+    series.counts.update(counts, calls=16)
+    assert series.figures()["fast_path_share"] == share
+
+
+@pytest.mark.processes
+def test_reads_find_the_keys_that_were_written(temporary):
+    needs("redis")
+    with ExitStack() as stack:
+        servers = peers.Redis(site := Loopback(stack))
+        [row] = measure(site, "redis", servers, ["get"])
+        counted = stack.enter_context(writer.redis_client(servers.target)).info("stats")
+    assert (counted["keyspace_hits"], counted["keyspace_misses"]) == (row["calls"], 0)
+
+
+@pytest.mark.processes
 def test_a_missing_peer_is_named(monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert run(["bench", "--workers", "1", "--systems", "redis"]) == 1
@@ -160,6 +178,14 @@ def test_a_missing_peer_is_named(monkeypatch, tmp_path, capsys):
         (["--workers", "1", "--seconds", "0"], "seconds"),
         (["--workers", "1", "--warm-up", "nan"], "warm"),
         (["--systems", "redis"], "add --workers"),
+        (["--network", "zones"], "add --workers"),
+        (["--workers", "1", "--network", "ring"], "unknown network 'ring'"),
+        (["--workers", "1", "--delay-ms", "1,nan"], "use 0 to 20 ms"),
+        (["--workers", "1", "--delay-ms", ""], "use 0 to 20 ms"),
+        (["--workers", "1", "--calls", "delete"], "unknown call 'delete'"),
+        (["--workers", "1", "--rate", "0"], "not a valid rate"),
+        (["--workers", "4:tasks", "--rate", "10"], "needs worker processes"),
+        (["--workers", "1", "--hosts", "hosts.toml", "--delay-ms", "1"], "leave out this option or --hosts"),
     ],
 )
 def test_wrong_use(arguments, message, capsys):

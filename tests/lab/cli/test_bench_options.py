@@ -19,7 +19,7 @@ one-call-per-request, one-request-per-datagram, one-order, order arrival, kill l
 signal term,
 value-bytes 5, plot plot.svg, degrade overload, profile profile, config cluster.toml, repeat 2, against CHECKOUT, keys,
 against-order deadline, pairs 2, turns, parts, one-call, many-calls, workload ycsb-a, groups 2, zipf 0.5, records 10, json,
-workers 2, systems redis, overload, values
+workers 2, systems redis, overload, values, calls get, network zones, delay-ms 1, hosts hosts.toml
 """
 OPTIONS = {
     words[0]: words[1:] for words in (option.split() for option in WORDS.replace("CHECKOUT", str(Path(__file__).parents[3])).split(","))

@@ -5,7 +5,9 @@ clients, load, recording  the client processes, the load that each makes, and wh
 histogram, report         latencies in bounded memory, and all figures of a measurement
 comparison, plots         several results side by side, as tables and as pictures
 latency_floor, machine    a bare echo, and the machine that was measured on
-writes, writer, peers     writes of ordinary worker processes, beside Redis and etcd
+writes, writer, series    calls of ordinary worker processes on several systems, their client program, and their figures
+servers, clusters, peers  those systems: Stretto, Redis, etcd and an `echo`
+sites                     where they run: on loopback, across an emulated network, or on other machines
 overload                  goodput and recovery under more load than a cluster can serve
 simulated, testbed        the same figures in simulation, and on the switches of a testbed
 """

@@ -14,6 +14,7 @@ from stretto.lab.bench import caller, peers
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
+from stretto.lab.bench.sites.site import Loopback
 from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, wait_until_ready
 from stretto.lab.support.children import child
 from stretto.runtime.net.ports import free_ports
@@ -40,8 +41,8 @@ def _echo(stack: ExitStack) -> Variant:
 
 
 def _redis(stack: ExitStack) -> Variant:
-    redis = peers.start_redis(stack)
-    return calling(stack, "SET of one Redis", "set", redis.address, redis.processes)
+    redis = peers.Redis(Loopback(stack))
+    return calling(stack, "SET of one Redis", "set", str(redis.target["port"]), [process.pid for process in redis.processes])
 
 
 def _store(stack: ExitStack, name: str, side: Side, *, awaits: bool) -> list[Variant]:

@@ -1,150 +1,132 @@
-"""The systems that Stretto is compared with: Redis and etcd, on loopback, with their data in a temporary directory."""
+"""The systems that Stretto is compared with: Redis, etcd, and a bare echo."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing, suppress
-from functools import partial
-from http.client import HTTPConnection, HTTPException
-from importlib import import_module
-from importlib.metadata import version
-from pathlib import Path
-from shutil import which
-from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Address
+from secrets import token_hex
 
-from stretto.core.errors import StrettoError
-from stretto.lab.bench.writer import HOST, post_json
-from stretto.lab.support.children import interrupts_blocked
-from stretto.runtime.net.ports import free_ports
+from stretto.lab.bench import echo
+from stretto.lab.bench.servers import Servers
+from stretto.lab.bench.sites import probes
+from stretto.lab.bench.sites.site import Site
+from stretto.lab.bench.writer import Target
 
-_START_TIMEOUT_S = 60
-_ETCD_MEMBERS = 3
-
-_REQUIREMENTS = {
-    "redis": ("redis-server", "redis", "redis hiredis"),
-    "etcd": ("etcd", "pyetcd", "etcd-sdk-python protobuf"),
-    "etcd-http": ("etcd", "http.client", ""),
+_REDIS = (["redis-server"], {"redis": "redis hiredis"})
+PEERS: dict[str, tuple[list[str], dict[str, str]]] = {
+    "redis": _REDIS,
+    "redis-wait": _REDIS,
+    "etcd": (["etcd"], dict.fromkeys(("pyetcd", "google.protobuf"), "etcd-sdk-python protobuf")),
+    "etcd-http": (["etcd"], {}),
+    "echo": ([], {}),
 }
-"""For each peer: its server program, its client's module, and the packages that provide the client."""
-
-
-class Servers(NamedTuple):
-    """A running system."""
-
-    client: str  # the name of its client in `stretto.lab.bench.writer`
-    address: str  # a loopback port, or the configuration file of a Stretto cluster
-    processes: Sequence[int]
-    description: str
+"""For each peer: the programs that its servers need, and the modules that its clients need, with the packages that provide them."""
 
 
 def missing(peer: str) -> str | None:
     """Why a peer cannot be measured on this machine; None if it can."""
-    program, module, packages = _REQUIREMENTS[peer]
-    if which(program) is None:
-        return f"{program} is not on the PATH"
-    try:
-        import_module(module)
-    except ImportError:
-        return f"its client is not installed: pip install {packages}"
-    return None
+    return probes.missing(*PEERS[peer])
 
 
-def start_redis(stack: ExitStack, *, replicas: int = 0, on_disk: bool = False) -> Servers:
-    """Start a Redis primary, and wait until its replicas acknowledge writes. `stack` stops them."""
-    import redis
+class Echo(Servers):
+    """One UDP round trip to the leader's host."""
 
-    primary, *others = free_ports(HOST, 1 + replicas)
-    command = ["redis-server", "--bind", HOST, "--save", "", "--repl-diskless-sync-delay", "0"]
-    if on_disk:
-        command += ["--appendonly", "yes", "--appendfsync", "always"]
-    servers = [_Server(stack, [*command, "--port", str(primary)])]
-    with redis.Redis(HOST, primary) as client:
-        info = _wait_for(client.info, servers, redis.RedisError)
-        servers += [_Server(stack, [*command, "--port", str(port), "--replicaof", HOST, str(primary)]) for port in others]
-        _wait_for(lambda: client.set("ready", 1) and client.wait(replicas, 100) == replicas, servers, redis.RedisError)
-    description = f"Redis {info['redis_version']} through redis-py {version('redis')}"
-    if replicas:
-        description += f", with {replicas} replicas and WAIT 1"
-    return Servers("redis-wait" if replicas else "redis", str(primary), [server.process.pid for server in servers], description)
+    description = "a bare UDP round trip to the first server"
+
+    def __init__(self, site: Site) -> None:
+        host = site.servers[0]
+        self.target = {"client": "echo", "host": host.address, "port": host.free_port(), "password": token_hex(16)}
+        host.call("write", "echo.json", json.dumps(self.target))
+        self.processes = [host.start("the echo server", [host.python, "-P", "-m", echo.__name__, "echo.json"])]
 
 
-def start_etcd(stack: ExitStack, client: str = "etcd") -> Servers:
-    """Start an etcd cluster with default settings. Clients get the leader's address, which saves them a hop. `stack` stops it."""
-    ports = free_ports(HOST, _ETCD_MEMBERS)  # the port after each is free too
-    peer_urls = {port: f"http://{HOST}:{port + 1}" for port in ports}
-    servers = []
-    for port, peer_url in peer_urls.items():
-        settings = {
-            "name": port,
-            "listen-client-urls": f"http://{HOST}:{port}",
-            "advertise-client-urls": f"http://{HOST}:{port}",
-            "listen-peer-urls": peer_url,
-            "initial-advertise-peer-urls": peer_url,
-            "initial-cluster": ",".join(f"{name}={url}" for name, url in peer_urls.items()),
-        }
-        servers.append(_Server(stack, ["etcd", *(f"--{name}={value}" for name, value in settings.items())]))
+class Redis(Servers):
+    """A Redis primary. If it is `replicated`, the other servers have its replicas, and a write waits for a majority."""
 
-    def find_leader() -> tuple[int, str] | None:
-        for port in ports:
-            status = _post(port, "/v3/maintenance/status", {})
-            if status.get("leader") == status["header"]["member_id"]:
-                return port, status["version"]
-        return None
-
-    leader, release = _wait_for(find_leader, servers, OSError, HTTPException)
-    way = f"pyetcd {version('etcd-sdk-python')} (gRPC)" if client == "etcd" else "its JSON gateway and http.client"
-    description = f"etcd {release} through {way}, with {_ETCD_MEMBERS} members"
-    return Servers(client, str(leader), [server.process.pid for server in servers], description)
+    def __init__(self, site: Site, *, replicated: bool = False, on_disk: bool = False) -> None:
+        hosts = site.servers if replicated else site.servers[:1]
+        ports = [host.free_port() for host in hosts]
+        self.target = {"client": "redis", "host": hosts[0].address, "port": ports[0], "wait": len(hosts) // 2}
+        common = ['save ""', "repl-diskless-sync-delay 0"]
+        if on_disk:
+            common += ["appendonly yes", "appendfsync always"]
+        if not site.is_loopback:
+            self.target["password"] = password = token_hex(16)
+            common += [f"requirepass {password}", f"masterauth {password}"]
+        self.processes = []
+        for index, (host, port) in enumerate(zip(hosts, ports, strict=True)):
+            directory = f"redis-{port}"
+            lines = [*common, f"bind {host.address}", f"port {port}", f"dir {directory}"]
+            if index:
+                lines.append(f"replicaof {hosts[0].address} {ports[0]}")
+            host.call("write", f"{directory}/redis.conf", "\n".join(lines))  # other users could read a password on the command line
+            self.processes.append(host.start("redis-server", ["redis-server", f"{directory}/redis.conf"]))
+        release = self.wait_for(site.clients[0], probes.redis_ready, self.target, len(hosts) - 1)
+        self.description = f"Redis {release} through redis-py {site.clients[0].probe(probes.version, 'redis')}"
+        if replicated:
+            self.description += f", with {len(hosts) - 1} replicas and WAIT {self.target['wait']}; its reads are not linearizable"
 
 
-def start_gateway(stack: ExitStack, cluster: Servers) -> Servers:
-    """Start an HTTP gateway for a Stretto cluster. It counts as one more server. `stack` stops it."""
-    [port] = free_ports(HOST, 1)
-    gateway = _Server(stack, [sys.executable, "-m", "stretto", "gateway", "--config", cluster.address, "--listen", f"{HOST}:{port}"])
-    _wait_for(partial(_post, port, "/call/get", {"key": ""}), [gateway], OSError, HTTPException)
-    description = f"{cluster.description}, through one stretto gateway and http.client"
-    return Servers("http", str(port), [*cluster.processes, gateway.process.pid], description)
+class Etcd(Servers):
+    """A member of etcd on each server. Clients get the leader's address, which saves them a hop."""
+
+    def __init__(self, site: Site, client: str = "etcd", *, on_disk: bool = True) -> None:
+        self._site = site
+        self._members: list[Target] = [{"client": client, "host": host.address, "port": host.free_port()} for host in site.servers]
+        self.target = self._members[0]
+        scheme, common = ("http", []) if site.is_private else ("https", self._require_certificates())
+        peer_urls = [f"{scheme}://{member['host']}:{member['port'] + 1}" for member in self._members]
+        common.append("--initial-cluster=" + ",".join(f"{client}-{index}={url}" for index, url in enumerate(peer_urls)))
+        if not on_disk:
+            common.append("--unsafe-no-fsync")
+        self.processes = []
+        for index, (host, member, peer_url) in enumerate(zip(site.servers, self._members, peer_urls, strict=True)):
+            url = f"{scheme}://{host.address}:{member['port']}"
+            options = [f"--name={client}-{index}", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+            options += [f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}"]
+            self.processes.append(host.start("etcd", ["etcd", *common, *options]))
+        release = self.wait_for(site.clients[0], probes.etcd_ready, self._members)
+        way = "its JSON gateway and http.client"
+        if client == "etcd":
+            way = f"pyetcd {site.clients[0].probe(probes.version, 'etcd-sdk-python')} (gRPC)"
+        self.description = f"etcd {release} through {way}, with {len(self._members)} members"
+        self.description += ("" if on_disk else ", without fsync") + ("" if site.is_private else ", encrypted")
+
+    def place_leader(self) -> None:
+        """See `Servers.place_leader`."""
+        self.wait_for(self._site.clients[0], probes.etcd_ready, self._members)
+
+    def _require_certificates(self) -> list[str]:
+        """Give all hosts one new certificate, and return the options that demand it. A password would leave the peer port open."""
+        certificate, key = _self_signed([host.address for host in self._site.servers])
+        for host in self._site.hosts:
+            host.call("write", "etcd.crt", certificate)
+            host.call("write", "etcd.key", key)
+        for member in self._members:
+            member["certificate"], member["key"] = "etcd.crt", "etcd.key"
+        options = ("client-cert-auth", "cert-file=etcd.crt", "key-file=etcd.key", "trusted-ca-file=etcd.crt")
+        return [prefix + option for prefix in ("--", "--peer-") for option in options]
 
 
-def _post(port: int, path: str, body: object) -> Any:
-    with closing(HTTPConnection(HOST, port, timeout=_START_TIMEOUT_S)) as connection:
-        return post_json(connection, path, body)
+def _self_signed(addresses: Sequence[str]) -> tuple[str, str]:
+    """A certificate for these addresses and its private key, as PEM."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-
-class _Server:
-    """A server process in a temporary directory. `stack` kills it and removes the directory."""
-
-    def __init__(self, stack: ExitStack, command: Sequence[str]) -> None:
-        self.program = command[0]
-        directory = stack.enter_context(TemporaryDirectory(prefix="stretto-bench-"))
-        self._log = Path(directory, "log")
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}  # etcd reads settings there
-        with self._log.open("wb") as log, interrupts_blocked():
-            # Linux may share the CPU between sessions rather than processes, and each replica of Stretto has its own session too.
-            self.process = subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log, start_new_session=True)
-            stack.callback(self.process.wait)
-            stack.callback(self.process.kill)
-
-    def check(self) -> None:
-        """Raise StrettoError if the process has exited."""
-        if self.process.poll() is not None:
-            last_line = self._log.read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
-            raise StrettoError(f"{self.program} exited with status {self.process.returncode}: {last_line}")
-
-
-def _wait_for(probe: Callable[[], Any], servers: Sequence[_Server], *transient: type[Exception]) -> Any:
-    """Return the first true result of `probe`. Raises StrettoError if a server exits first, or after a timeout."""
-    deadline = time.monotonic() + _START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        time.sleep(0.05)
-        for server in servers:
-            server.check()
-        with suppress(*transient):
-            if result := probe():
-                return result
-    raise StrettoError(f"{servers[0].program} was not ready within {_START_TIMEOUT_S} s")
+    key, name, now = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("O=stretto bench"), datetime.now(UTC)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - timedelta(days=1))
+        .not_valid_after(now + timedelta(days=30))
+        .add_extension(x509.SubjectAlternativeName(x509.IPAddress(IPv4Address(address)) for address in addresses), critical=False)
+        .sign(key, SHA256())
+    )
+    return certificate.public_bytes(Encoding.PEM).decode(), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()

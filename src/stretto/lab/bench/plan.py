@@ -74,9 +74,7 @@ class Plan:
             reason = f"{self.sessions} sessions; at least one for each client process ({self.client_processes}), "
             raise ConfigurationError(reason + f"and at most max_sessions ({config.limits.max_sessions})", key="--sessions")
         self.check_durations()
-        if self.rate_ops_s is not None and not 0 < self.rate_ops_s <= GREATEST_RATE:
-            reason = f"{self.rate_ops_s:g} operations a second is not a valid rate; more than 0, at most {GREATEST_RATE:,.0f}"
-            raise ConfigurationError(reason, key="--rate")
+        self.check_rate()
         if self.kill is not None and config.n == 1:
             raise ConfigurationError("cannot kill the cluster's only replica", key="--kill")
         if self.restart and self.kill is None:
@@ -102,6 +100,12 @@ class Plan:
             raise ConfigurationError(f"{self.seconds} seconds is out of range: use more than 0, up to 3600", key="--seconds")
         if not 0 <= self.warm_up_s <= 3_600:
             raise ConfigurationError(f"{self.warm_up_s} seconds is out of range: use 0 to 3600", key="--warm-up")
+
+    def check_rate(self) -> None:
+        """Raise ConfigurationError if `rate_ops_s` is out of range."""
+        if self.rate_ops_s is not None and not 0 < self.rate_ops_s <= GREATEST_RATE:
+            reason = f"{self.rate_ops_s:g} operations a second is not a valid rate; more than 0, at most {GREATEST_RATE:,.0f}"
+            raise ConfigurationError(reason, key="--rate")
 
     def sessions_of(self, process: int) -> int:
         """The number of sessions of this client process: an even share. The first processes have one more if there is a remainder."""

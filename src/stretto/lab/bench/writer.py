@@ -1,9 +1,8 @@
-"""The client program of `stretto bench --workers`. It forks the worker processes, and has them write for one window at a time.
+"""The client program of `stretto bench --workers`, on one host. It forks worker processes for each system, and runs one window at a time.
 
-    benchmark                      this program
-        |<------- "ready\\n" ----------|
-        |---- "WARM_UP SECONDS\\n" --->|  all workers write for that long
-        |<----- figures, as JSON -----|  one line, or {"error": TEXT}; and so on until its input ends
+    writer.py KIND CONCURRENCY WORKER_NUMBER...
+
+Each line of its input is a `Request` as JSON. It replies with a line of figures, or with {"error": TEXT}.
 
 It also runs on the code of other checkouts, so it uses only the public API that every release has.
 """
@@ -13,89 +12,139 @@ from __future__ import annotations
 import asyncio
 import json
 import multiprocessing
-import signal
+import socket
+import ssl
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from importlib import import_module
 from itertools import cycle
 from multiprocessing.connection import Connection
+from random import Random
 from threading import local
-from time import monotonic, process_time
-from typing import Any
+from time import monotonic, process_time, sleep
+from types import SimpleNamespace
+from typing import Any, TypedDict
 
 import stretto
 from stretto.apps.kv import KeyValueStore
 
-HOST = "127.0.0.1"
 VALUE = b"x" * 100
 KEYS_PER_PROCESS = 500
 _TIMEOUT_S = 10
+_ECHO_RETRANSMIT_S = 0.2
 
-Put = Callable[[bytes, bytes], object]
+
+class Target(TypedDict, total=False):
+    """How a client reaches a system. Files are in the host's temporary directory."""
+
+    client: str  # a key of `_CLIENTS`
+    file: str  # the configuration of a Stretto cluster
+    host: str
+    port: int
+    password: str
+    certificate: str
+    key: str
+    wait: int  # the number of Redis replicas that must acknowledge a write
+
+
+class Request(TypedDict):
+    """One window."""
+
+    target: Target
+    call: str  # "put"; or "get", which reads the keys that earlier windows wrote
+    warm_up_s: float
+    seconds: float
+    rate: float | None  # the calls a second of each worker in an open loop; None for a closed loop
+    seed: int
 
 
 class Window:
-    """The writes of one process until `end`. Those that return before `begin` are the warm-up. Times are seconds of `monotonic`."""
+    """The calls of one process until `end`. Those that return before `begin` are the warm-up. Times are seconds of `monotonic`."""
 
-    def __init__(self, keys: Iterator[bytes], begin: float, end: float) -> None:
-        self.keys = keys
+    def __init__(self, call: str, arguments: Iterator[tuple[bytes, ...]], begin: float, end: float) -> None:
+        self.call = call
+        self.arguments = arguments
         self.begin = begin
         self.end = end
         self.latencies: list[float] = []
-        self.outside: list[float] = []  # the latencies of writes that returned before or after the window
+        self.outside: list[float] = []  # the latencies of calls that returned before or after the window
 
-    def is_open(self, now: float) -> bool:
-        """Whether to make another write. A process that starts late still makes one."""
-        return now < self.end or not (self.latencies or self.outside)
+    def starts(self) -> Iterator[float]:
+        """Yield whenever a caller should make a call, with the time from which its latency counts. A late process still makes one."""
+        while (now := monotonic()) < self.end or not (self.latencies or self.outside):
+            yield now
 
     def record(self, called: float) -> None:
-        """Note that a write has just returned. Any thread may call this."""
+        """Note that a call has just returned. Any thread may call this."""
         now = monotonic()
         latencies = self.latencies if self.begin <= now < self.end else self.outside
         latencies.append(now - called)
 
 
-# Blocking clients
+class OpenWindow(Window):
+    """An open loop: `gap` draws the time from one due call to the next."""
+
+    def __init__(self, call: str, arguments: Iterator[tuple[bytes, ...]], begin: float, end: float, gap: Callable[[], float]) -> None:
+        super().__init__(call, arguments, begin, end)
+        self._gap = gap
+
+    def starts(self) -> Iterator[float]:
+        """Latency includes the wait for the worker's previous call, but not the inaccuracy of its own timer."""
+        due = monotonic()
+        while (due := due + self._gap()) < self.end and (now := monotonic()) < self.end:
+            if due > now:
+                sleep(due - now)
+                yield monotonic()
+            else:
+                yield due
 
 
-def _stretto_put(file: str) -> Put:
-    return stretto.connect(file).service(KeyValueStore).put
+# Blocking clients. Each has `put(key, value)` and `get(key)`.
 
 
-def _redis_put(port: str) -> Put:
-    import redis
-
-    return redis.Redis(HOST, int(port)).set
+def _stretto(target: Target) -> Any:
+    return stretto.connect(target["file"]).service(KeyValueStore)
 
 
-def _redis_wait_put(port: str) -> Put:
-    import redis
+def redis_client(target: Target) -> Any:
+    """A client of redis-py."""
+    return import_module("redis").Redis(target["host"], target["port"], password=target.get("password"))
 
-    client = redis.Redis(HOST, int(port))
 
-    def put(key: bytes, value: bytes) -> None:
+def _redis(target: Target) -> Any:
+    client, replicas = redis_client(target), target["wait"]
+
+    def put_and_wait(key: bytes, value: bytes) -> None:
         pipeline = client.pipeline(transaction=False)  # one round trip for both commands
         pipeline.set(key, value)
-        pipeline.wait(1, _TIMEOUT_S * 1000)
+        pipeline.wait(replicas, _TIMEOUT_S * 1000)
         _, acknowledged = pipeline.execute()
-        if not acknowledged:
-            raise TimeoutError(f"no replica acknowledged a write within {_TIMEOUT_S} s")
+        if acknowledged < replicas:
+            raise TimeoutError(f"{acknowledged} replicas acknowledged a write within {_TIMEOUT_S} s")
 
-    return put
-
-
-def etcd_client(port: int) -> Any:
-    """A gRPC client of the etcd member at this loopback port."""
-    return import_module("pyetcd").client(HOST, port, timeout=_TIMEOUT_S, grpc_options=[("grpc.enable_http_proxy", 0)])
+    return SimpleNamespace(put=put_and_wait if replicas else client.set, get=client.get)
 
 
-def _etcd_put(port: str) -> Put:
-    put: Put = etcd_client(int(port)).put
-    return put
+def etcd_client(target: Target) -> Any:
+    """A gRPC client of one etcd member."""
+    tls = {"ca_cert": target.get("certificate"), "cert_cert": target.get("certificate"), "cert_key": target.get("key")}
+    options = [("grpc.enable_http_proxy", 0)]
+    return import_module("pyetcd").client(target["host"], target["port"], timeout=_TIMEOUT_S, grpc_options=options, **tls)
+
+
+def http_connection(target: Target) -> HTTPConnection:
+    """A connection to a JSON gateway."""
+    if "certificate" not in target:
+        return HTTPConnection(target["host"], target["port"], timeout=_TIMEOUT_S)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(target["certificate"])
+    context.load_cert_chain(target["certificate"], target["key"])
+    return HTTPSConnection(target["host"], target["port"], timeout=_TIMEOUT_S, context=context)
 
 
 def post_json(connection: HTTPConnection, path: str, body: object) -> Any:
@@ -108,139 +157,176 @@ def post_json(connection: HTTPConnection, path: str, body: object) -> Any:
     return json.loads(reply)
 
 
-def _http_put(path: str, port: str) -> Put:
-    """The JSON gateways of Stretto and etcd take the same body. Each thread keeps one connection."""
+def _http(put_path: str, get_path: str, target: Target) -> Any:
+    """The JSON gateways of Stretto and etcd take the same bodies. Each thread keeps one connection."""
     thread = local()
 
-    def put(key: bytes, value: bytes) -> None:
+    def post(path: str, **fields: bytes) -> None:
         if not hasattr(thread, "connection"):
-            thread.connection = HTTPConnection(HOST, int(port), timeout=_TIMEOUT_S)
-        post_json(thread.connection, path, {"key": b64encode(key).decode(), "value": b64encode(value).decode()})
+            thread.connection = http_connection(target)
+        post_json(thread.connection, path, {name: b64encode(value).decode() for name, value in fields.items()})
 
-    return put
+    return SimpleNamespace(put=lambda key, value: post(put_path, key=key, value=value), get=lambda key: post(get_path, key=key))
 
 
-_CLIENTS: dict[str, Callable[[str], Put]] = {
-    "stretto": _stretto_put,
-    "redis": _redis_put,
-    "redis-wait": _redis_wait_put,
-    "etcd": _etcd_put,
-    "http": partial(_http_put, "/call/put"),
-    "etcd-http": partial(_http_put, "/v3/kv/put"),
+def _echo(target: Target) -> Any:
+    server, password, thread = (target["host"], target["port"]), target["password"].encode(), local()
+
+    def exchange(key: bytes, value: bytes = VALUE) -> None:
+        if not hasattr(thread, "socket"):
+            thread.socket = socket.socket(type=socket.SOCK_DGRAM)
+            thread.socket.settimeout(_ECHO_RETRANSMIT_S)
+        request = password + key + value
+        for _ in range(round(_TIMEOUT_S / _ECHO_RETRANSMIT_S)):
+            thread.socket.sendto(request, server)
+            with suppress(TimeoutError):
+                while thread.socket.recv(2048) != request:
+                    pass  # a second reply to an earlier request
+                return
+        raise TimeoutError(f"no reply from {target['host']} within {_TIMEOUT_S} s")
+
+    return SimpleNamespace(put=exchange, get=exchange)
+
+
+_CLIENTS: dict[str, Callable[[Target], Any]] = {
+    "stretto": _stretto,
+    "redis": _redis,
+    "etcd": etcd_client,
+    "http": partial(_http, "/call/put", "/call/get"),
+    "etcd-http": partial(_http, "/v3/kv/put", "/v3/kv/range"),
+    "echo": _echo,
 }
 
 
 # Kinds of concurrency. Each returns a function that fills one window.
 
 
-def _blocking(put: Put) -> Callable[[Window], None]:
-    def write(window: Window) -> None:
-        while window.is_open(called := monotonic()):
-            put(next(window.keys), VALUE)
+def _blocking(client: Any) -> Callable[[Window], None]:
+    def fill(window: Window) -> None:
+        call = getattr(client, window.call)
+        for called in window.starts():
+            call(*next(window.arguments))
             window.record(called)
 
-    return write
+    return fill
 
 
-def _threads(put: Put, count: int) -> Callable[[Window], object]:
+def _threads(client: Any, count: int) -> Callable[[Window], object]:
     pool = ThreadPoolExecutor(count)
-    return lambda window: list(pool.map(_blocking(put), [window] * count))
+    return lambda window: list(pool.map(_blocking(client), [window] * count))
 
 
 def _tasks(file: str, count: int) -> Callable[[Window], None]:
     async def connect() -> Any:
         return stretto.connect_async(file).service(KeyValueStore)
 
-    async def write(window: Window) -> None:
-        while window.is_open(called := monotonic()):
-            await store.put(next(window.keys), VALUE)
+    async def fill(window: Window) -> None:
+        call = getattr(store, window.call)
+        for called in window.starts():
+            await call(*next(window.arguments))
             window.record(called)
 
-    async def write_all(window: Window) -> None:
-        await asyncio.gather(*(write(window) for _ in range(count)))
+    async def fill_together(window: Window) -> None:
+        await asyncio.gather(*(fill(window) for _ in range(count)))
 
     runner = asyncio.Runner()
     store = runner.run(connect())
-    return lambda window: runner.run(write_all(window))
+    return lambda window: runner.run(fill_together(window))
 
 
 def _futures(file: str, count: int) -> Callable[[Window], None]:
     cluster = stretto.connect(file)
 
-    def write(window: Window) -> None:
-        while window.is_open(monotonic()):
-            started = [(monotonic(), cluster.start(KeyValueStore.put, next(window.keys), VALUE)) for _ in range(count)]
+    def fill(window: Window) -> None:
+        method = getattr(KeyValueStore, window.call)
+        for _ in window.starts():
+            started = [(monotonic(), cluster.start(method, *next(window.arguments))) for _ in range(count)]
             for called, future in started:
                 future.result()
                 window.record(called)
 
-    return write
+    return fill
 
 
-def _connect(client: str, address: str, kind: str, count: int) -> Callable[[Window], object]:
+def _connect(target: Target, kind: str, count: int) -> Callable[[Window], object]:
     if kind == "tasks":
-        return _tasks(address, count)
+        return _tasks(target["file"], count)
     if kind == "futures":
-        return _futures(address, count)
-    put = _CLIENTS[client](address)
-    return _threads(put, count) if kind == "threads" else _blocking(put)
+        return _futures(target["file"], count)
+    client = _CLIENTS[target["client"]](target)
+    return _threads(client, count) if kind == "threads" else _blocking(client)
 
 
 # Processes
 
 
-def _work(number: int, parent: Connection, inherited: Sequence[Connection], load: tuple[str, str, str, int]) -> None:
+def _work(number: int, parent: Connection, inherited: Sequence[Connection], connect: Callable[[], Callable[[Window], object]]) -> None:
     """The main function of a worker process."""
     for connection in inherited:
         connection.close()  # so that every worker exits if the parent is killed
-    keys = cycle([b"%d:%d" % (number, key) for key in range(KEYS_PER_PROCESS)])
+    keys = [b"%d:%d" % (number, key) for key in range(KEYS_PER_PROCESS)]
+    writes, written = cycle([(key, VALUE) for key in keys]), 0
     try:
-        write = _connect(*load)
+        fill = connect()
         while True:
-            window = Window(keys, *parent.recv())
+            request, begin = parent.recv()
+            call, end = request["call"], begin + request["seconds"]
+            arguments = writes if call == "put" else cycle([(key,) for key in keys[:written]])
+            gap = partial(Random(f"{request['seed']}/{number}").expovariate, request["rate"])
+            window = OpenWindow(call, arguments, begin, end, gap) if request["rate"] else Window(call, arguments, begin, end)
             cpu_before = process_time()
-            write(window)
-            cpu = process_time() - cpu_before
-            parent.send((len(window.latencies) + len(window.outside), cpu, window.latencies))
+            fill(window)
+            cpu, calls = process_time() - cpu_before, len(window.latencies) + len(window.outside)
+            if call == "put":
+                written += calls
+            sleep(max(0.0, end - monotonic()))  # the work of replying must not delay the calls of other workers
+            parent.send((calls, cpu, window.latencies))
     except Exception as error:
         parent.send(f"{type(error).__name__}: {error}")
         parent.recv()  # the parent may still be about to send the first window
 
 
-def _measure(workers: Sequence[Connection], warm_up_s: float, seconds: float) -> dict[str, Any]:
-    """Run one window. `calls` and `cpu_s` include its warm-up."""
-    begin = monotonic() + warm_up_s
-    for worker in workers:
-        worker.send((begin, begin + seconds))
-    replies = [worker.recv() for worker in workers]
+def _measure(workers: dict[int | None, Connection], request: Request) -> dict[str, Any]:
+    """Run one window. `calls` and `cpu_ns` include its warm-up."""
+    begin = monotonic() + request["warm_up_s"]
+    for worker in workers.values():
+        worker.send((request, begin))
+    replies = [worker.recv() for worker in workers.values()]
     if errors := [reply for reply in replies if isinstance(reply, str)]:
         return {"error": errors[0]}
     calls, cpu, latencies = zip(*replies, strict=True)
-    return {"calls": sum(calls), "cpu_s": sum(cpu), "latencies_ns": [int(latency * 1e9) for some in latencies for latency in some]}
+    latencies_ns = [int(latency * 1e9) for some in latencies for latency in some]
+    return {"pids": list(workers), "calls": sum(calls), "cpu_ns": int(sum(cpu) * 1e9), "latencies_ns": latencies_ns}
 
 
-def _preload(client: str, address: str) -> None:
+def _preload(target: Target) -> None:
     """Import the client library once, rather than in every worker."""
-    if client == "stretto":
-        stretto.connect(address).close()
-    elif not client.endswith("http"):
-        import_module("pyetcd" if client == "etcd" else "redis")
+    if target["client"] == "stretto":
+        stretto.connect(target["file"]).close()
+    elif module := {"redis": "redis", "etcd": "pyetcd"}.get(target["client"]):
+        import_module(module)
 
 
-def main(client: str, address: str, kind: str, count: str) -> None:
-    """Start the workers, and run the windows that standard input asks for."""
-    _preload(client, address)
+def main(kind: str, count: str, *numbers: str) -> None:
+    """Run the windows that standard input asks for. The workers of a system start with its first window."""
     context = multiprocessing.get_context("fork")
-    workers: list[Connection] = []
-    for number in range(int(count) if kind == "processes" else 1):
-        ours, theirs = context.Pipe()
-        workers.append(ours)
-        context.Process(target=_work, args=(number, theirs, workers, (client, address, kind, int(count))), daemon=True).start()
-        theirs.close()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # an orderly exit stops the workers
-    print("ready", flush=True)
+    pipes: list[Connection] = []
+    systems: dict[str, dict[int | None, Connection]] = {}  # the workers of each target, by process ID
     for line in sys.stdin:
-        print(json.dumps(_measure(workers, *map(float, line.split()))), flush=True)
+        request: Request = json.loads(line)
+        target = request["target"]
+        if not (workers := systems.setdefault(str(target), {})):
+            _preload(target)
+            for number in map(int, numbers):
+                ours, theirs = context.Pipe()
+                pipes.append(ours)
+                process = context.Process(
+                    target=_work, args=(number, theirs, pipes, partial(_connect, target, kind, int(count))), daemon=True
+                )
+                process.start()
+                theirs.close()
+                workers[process.pid] = ours
+        print(json.dumps(_measure(workers, request)), flush=True)
 
 
 if __name__ == "__main__":

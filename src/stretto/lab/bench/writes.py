@@ -1,51 +1,56 @@
-"""Writes of ordinary worker processes, on several systems in alternating windows.
+"""Calls of ordinary worker processes, on several systems in alternating windows.
 
 All systems run throughout. In each round, every system has one window: first the peers, then Stretto's clusters, each in a shuffled order.
-Ratios are taken within the rounds, so a machine whose speed drifts affects both sides alike. All processes have normal priority, since
-scheduling is part of what is measured.
+Ratios are taken within the rounds, so a machine whose speed drifts affects both sides alike.
+
+`stretto demo` runs this too, so it must need no extra.
 """
 
 from __future__ import annotations
 
-import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
-from importlib.util import find_spec
+from dataclasses import dataclass, replace
+from itertools import count
 from random import Random
-from statistics import median
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-import msgspec
-import numpy as np
-
+from stretto.core.config import Durability
 from stretto.core.errors import StrettoError
-from stretto.lab.bench import peers, writer
-from stretto.lab.bench.against import Side, median_ratio, own_side
-from stretto.lab.bench.histogram import Histogram
+from stretto.lab.bench import writer
+from stretto.lab.bench.against import Side
+from stretto.lab.bench.clusters import CLUSTERS, Cluster, Gateway
 from stretto.lab.bench.machine import measured_on
-from stretto.lab.bench.measure import Progress
-from stretto.lab.bench.peers import Servers
-from stretto.lab.bench.windows import Variant, cluster_of, spent_ns, wait_until_ready
-from stretto.lab.support.children import child
+from stretto.lab.bench.peers import PEERS, Echo, Etcd, Redis
+from stretto.lab.bench.series import OTHER, Series, rows_of
+from stretto.lab.bench.servers import Servers
+from stretto.lab.bench.sites import probes
+from stretto.lab.bench.sites.emulated import Emulated
+from stretto.lab.bench.sites.host import Process
+from stretto.lab.bench.sites.hosts_file import HostsFile, Machines
+from stretto.lab.bench.sites.networks import Network
+from stretto.lab.bench.sites.site import Loopback, Site
 
-CLUSTERS = {"stretto": (), "unicast": ("--no-multicast",), "keys": ("--keys",), "multipaxos": ("--protocol", "multipaxos-batched")}
-"""The systems that are Stretto, with their options of `stretto cluster init`."""
-PEERS = {"redis": "redis", "redis-wait": "redis", "etcd": "etcd", "etcd-http": "etcd-http"}
-"""The other systems, with the peer that each needs."""
+if TYPE_CHECKING:
+    from stretto.lab.bench.measure import Progress
 
 _BLOCKING = ("processes", "threads")
-_OTHER = " (other)"
+_CONNECT_S = 0.3
 _QUIESCENCE_S = 1.5
 """The time after its last request until a cluster has stopped its frequent heartbeats."""
 
 
 class Load(NamedTuple):
-    """A number of concurrent writers of one kind: "processes", or "threads", "tasks" or "futures" of a single process."""
+    """A number of concurrent callers of one kind: "processes", or "threads", "tasks" or "futures" of a single process."""
 
     writers: int
     kind: str
+
+    @property
+    def processes(self) -> int:
+        """The number of worker processes."""
+        return self.writers if self.kind == "processes" else 1
 
     def __str__(self) -> str:
         singular = "process" if self.kind == "processes" else self.kind.removesuffix("s")
@@ -54,151 +59,185 @@ class Load(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Schedule:
-    """Each of the `rounds` has one window for each system: `warm_up_s` of writes that do not count, then `seconds` of writes that do."""
+    """Each of the `rounds` has one window for each system: `warm_up_s` of calls that do not count, then `seconds` of calls that do."""
 
     rounds: int
     warm_up_s: float
     seconds: float
-
-
-class _Series:
-    """The windows of one system under one load."""
-
-    def __init__(self) -> None:
-        self.rates: list[float] = []
-        self._latencies = Histogram()
-        self._calls = 0
-        self._caller_cpu_us = 0.0
-        self._server_cpu_us = 0.0
-
-    def measure(self, variant: Variant, schedule: Schedule) -> None:
-        """Add a window. Raises StrettoError if a write fails or a server has exited."""
-        before_ns = _server_cpu_ns(variant)
-        window = msgspec.json.decode(variant.ask(f"{schedule.warm_up_s} {schedule.seconds}\n"))
-        if "error" in window:
-            raise StrettoError(f"{variant.name}: a write failed: {window['error']}")
-        self._server_cpu_us += (_server_cpu_ns(variant) - before_ns) / 1e3
-        self._caller_cpu_us += window["cpu_s"] * 1e6
-        self._calls += window["calls"]
-        self._latencies.record(np.array(window["latencies_ns"], np.int64))
-        self.rates.append(len(window["latencies_ns"]) / schedule.seconds)
-
-    def ratio_to(self, other: _Series) -> dict[str, float | None] | None:
-        """This throughput over that of `other`, in the rounds in which `other` completed a write; None if there is no such round."""
-        pairs = [(ours, theirs) for ours, theirs in zip(self.rates, other.rates, strict=True) if theirs]
-        return median_ratio(pairs) if pairs else None
-
-    def figures(self) -> dict[str, Any]:
-        """The median throughput, and latencies and CPU time per write over all windows."""
-        return {
-            "writes_s": median(self.rates),
-            "windows_writes_s": self.rates,
-            "latency_us": self._latencies.summary_us(),
-            "caller_cpu_us": self._caller_cpu_us / max(self._calls, 1),
-            "server_cpu_us": self._server_cpu_us / max(self._calls, 1),
-        }
-
-
-def _server_cpu_ns(variant: Variant) -> float:
-    """The mean CPU time of a system's servers so far."""
-    try:
-        return sum(map(spent_ns, variant.servers)) / len(variant.servers)
-    except OSError:
-        raise StrettoError(f"{variant.name}: a server has exited") from None
+    rate: float | None = None
+    """For an open loop, the calls a second of all worker processes together."""
+    calls: Sequence[str] = ("put",)
+    """Each of these methods, "put" or "get", has rounds of its own."""
 
 
 def compare(
-    names: Sequence[str], loads: Sequence[Load], durability: str, other: Side | None, schedule: Schedule, progress: Progress
+    names: Sequence[str],
+    loads: Sequence[Load],
+    durability: Durability,
+    other: Side | None,
+    schedule: Schedule,
+    progress: Progress,
+    where: Sequence[Network] | HostsFile = (),
 ) -> dict[str, Any]:
-    """Measure the named systems under each load. With `other`, each of CLUSTERS also runs on that code, clients and replicas alike.
+    """Measure the named systems under each load: on these emulated networks, on the machines of a file, or else on loopback.
 
-    The `ratio` of a system is the throughput of the system named in its `of`, divided by its own.
+    With `other`, each of CLUSTERS also runs on that code, clients and replicas alike. `series` describes the `rows` of the result.
+    Raises NoNetwork if this machine cannot emulate a network, and StrettoError if a host, a server or a call fails.
     """
-    skipped = {name: reason for name in names if (reason := _why_skipped(name, loads, durability))}
-    if len(skipped) == len(names):
-        raise StrettoError("nothing to measure: " + "; ".join(f"{name}: {reason}" for name, reason in skipped.items()))
+    rounds = len(loads) * len(schedule.calls) * schedule.rounds * (1 if isinstance(where, HostsFile) else len(where) or 1)
+    begun = count()
+
+    def on_round(what: str) -> None:
+        progress(what, next(begun) / rounds)
+
     with ExitStack() as stack:
-        systems: dict[str, tuple[Servers, Side]] = {}
+        progress("starting the hosts", None)
+        site = _open(stack, where, max(load.processes for load in loads))
+        skipped = {name: reason for name in names if (reason := _why_skipped(site, name, loads))}
+        if len(skipped) == len(names):
+            raise StrettoError("nothing to measure: " + "; ".join(f"{name}: {reason}" for name, reason in skipped.items()))
+        systems: dict[str, Servers] = {}
         for name in names:
             if name in skipped:
                 continue
             progress(f"starting {name}", None)
-            systems[name] = _start(stack, name, durability, own_side()), own_side()
+            systems[name] = _start(site, name, durability)
             if other is not None and name in CLUSTERS:
-                systems[name + _OTHER] = _start(stack, name, durability, other), other
-        results = {}
-        for index, load in enumerate(loads):
-
-            def of_load(what: str, done: float | None, index: int = index) -> None:
-                progress(f"{loads[index]}: {what}", (index + (done or 0)) / len(loads))
-
-            results[str(load)] = _figures(_measure(systems, load, schedule, of_load))
+                systems[name + OTHER] = Cluster(site, CLUSTERS[name], durability, other)
+        progress("starting the workers", None)
+        rows = [row for load in loads for row in measure(site, systems, load, schedule, on_round)]
     return {
         **vars(schedule),
         "durability": durability,
-        "systems": {name: servers.description for name, (servers, _) in systems.items()},
+        "systems": {name: servers.description for name, servers in systems.items()},
         "skipped": skipped,
-        "loads": results,
+        "rows": rows,
+        **({"loads": _writes_by_load(rows, loads)} if site.is_loopback else {}),
+        **site.facts(),
         "measured_on": measured_on(),
     }
 
 
-def _why_skipped(name: str, loads: Sequence[Load], durability: str) -> str | None:
-    if name == "keys" and find_spec("cryptography") is None:
-        return "the ciphers are not installed: pip install 'stretto[security]'"
-    if name in CLUSTERS:
-        return None
-    if not any(load.kind in _BLOCKING for load in loads):
+def _open(stack: ExitStack, where: Sequence[Network] | HostsFile, clients: int) -> Site:
+    if isinstance(where, HostsFile):
+        return Machines(stack, where, clients)
+    return Emulated(stack, where, clients) if where else Loopback(stack)
+
+
+def _why_skipped(site: Site, name: str, loads: Sequence[Load]) -> str | None:
+    if name not in CLUSTERS and not any(load.kind in _BLOCKING for load in loads):
         return "it is measured with processes and threads only"
+    if name.endswith("http") and not site.is_loopback:
+        return "it is measured on loopback only"
     if name == "http":
-        return None if find_spec("aiohttp") else "aiohttp is not installed: pip install 'stretto[gateway]'"
-    if name.startswith("etcd") and durability != "disk":
-        return "it always writes to disk; compare it with --durability disk"
-    return peers.missing(PEERS[name])
+        return probes.missing([], {"aiohttp": "'stretto[gateway]'"})
+    if name == "keys":
+        return probes.missing([], {"cryptography": "'stretto[security]'"})
+    if name in PEERS:
+        programs, modules = PEERS[name]
+        for host in site.hosts:
+            if reason := host.probe(probes.missing, programs if host in site.servers else [], modules if host in site.clients else {}):
+                return str(reason) if site.is_private else f"{host.name}: {reason}"
+    return None
 
 
-def _start(stack: ExitStack, name: str, durability: str, side: Side) -> Servers:
+def _start(site: Site, name: str, durability: Durability) -> Servers:
     if name in CLUSTERS:
-        file, replicas = cluster_of(stack, name, side, "--durability", durability, *CLUSTERS[name])
-        return Servers("stretto", file, replicas, " ".join([f"{len(replicas)} replicas of {side.source}", *CLUSTERS[name]]))
+        return Cluster(site, CLUSTERS[name], durability)
     if name == "http":
-        return peers.start_gateway(stack, _start(stack, "stretto", durability, side))
+        return Gateway(site, durability)
+    if name == "echo":
+        return Echo(site)
     if name.startswith("etcd"):
-        return peers.start_etcd(stack, name)
-    return peers.start_redis(stack, replicas=2 if name == "redis-wait" else 0, on_disk=durability == "disk")
+        return Etcd(site, name, on_disk=durability == "disk")
+    return Redis(site, replicated=name == "redis-wait", on_disk=durability == "disk")
 
 
-def _measure(systems: Mapping[str, tuple[Servers, Side]], load: Load, schedule: Schedule, progress: Progress) -> dict[str, _Series]:
-    with ExitStack() as stack:
-        variants = []
-        for name, (servers, side) in systems.items():
-            if name.removesuffix(_OTHER) not in CLUSTERS and load.kind not in _BLOCKING:
-                continue
-            progress(f"starting the workers of {name}", None)
-            command = [sys.executable, "-P", writer.__file__, servers.client, servers.address, load.kind, str(load.writers)]
-            process = stack.enter_context(child(command, side.environment()))
-            wait_until_ready(name, process)
-            variants.append(Variant(name, process, servers.processes))
-            _Series().measure(variants[-1], schedule)  # the workers connect in this window, so it does not count
-        series = {variant.name: _Series() for variant in variants}
-        random = Random(0)
-        for number in range(schedule.rounds):
-            progress(f"round {number + 1} of {schedule.rounds}", number / schedule.rounds)
-            random.shuffle(variants)
-            clusters = [variant for variant in variants if variant.name not in PEERS]
-            others = [variant for variant in variants if variant.name in PEERS]
-            if clusters and others:
-                time.sleep(_QUIESCENCE_S)  # or Stretto's heartbeats would take CPU time from the peers
-            for variant in others + clusters:
-                series[variant.name].measure(variant, schedule)
-        return series
+def _writes_by_load(rows: Sequence[dict[str, Any]], loads: Sequence[Load]) -> dict[str, dict[str, Any]]:
+    """The rows of writes, in the form that programs written for release 0.2 read."""
+    by_load: dict[str, dict[str, Any]] = {str(load): {} for load in loads}
+    for row in rows:
+        if row["call"] == "put":
+            by_load[row["load"]][row["system"]] = row | {"writes_s": row["calls_s"], "windows_writes_s": row["windows_calls_s"]}
+    return by_load
 
 
-def _figures(series: Mapping[str, _Series]) -> dict[str, dict[str, Any]]:
-    """A system of the other checkout is compared with its counterpart here, and every other system with the first."""
-    figures = {}
-    for name, own in series.items():
-        subject = name.removesuffix(_OTHER) if name.endswith(_OTHER) else next(iter(series))
-        ratio = None if subject == name else series[subject].ratio_to(own)
-        figures[name] = own.figures() | {"ratio": None if ratio is None else {"of": subject, **ratio}}
-    return figures
+class _Workers:
+    """The worker processes of one load for all systems, dealt out to the client hosts in turn."""
+
+    def __init__(self, site: Site, systems: Mapping[str, Servers], load: Load) -> None:
+        self._site = site
+        self._systems = systems
+        self._load = load
+        self._writers: dict[bool, list[Process]] = {}
+        """The client program on each host, by whether it runs the other checkout."""
+        self._pids: dict[str, list[int]] = {}
+        """The client processes of each system that has had a window."""
+
+    def window(self, name: str, schedule: Schedule, series: Series) -> None:
+        """Add a window of one system to `series`. All systems get the same arrival times in a round."""
+        servers = self._systems[name]
+        writers = self._writers_of(servers)
+        request = writer.Request(
+            target=servers.target,
+            call=series.call,
+            warm_up_s=schedule.warm_up_s,
+            seconds=schedule.seconds,
+            rate=schedule.rate and schedule.rate / self._load.processes,
+            seed=len(series.rates),
+        )
+        servers.place_leader()
+        pids = [*(process.pid for process in servers.processes), *self._pids.get(name, ())]
+        with self._site.window(pids, saturates=name in self._pids and not schedule.rate), servers.counting(series.counts):
+            for host, pid in writers:
+                host.send("relay", pid, request)
+            replies = [host.receive(schedule.warm_up_s + schedule.seconds) for host, _ in writers]
+        self._pids[name] = []
+        for (host, pid), reply in zip(writers, replies, strict=True):
+            if "error" in reply:
+                raise StrettoError(f"{name}: a call failed on {host.name}: {reply['error']}")
+            series.counts.update(calls=reply["calls"], caller_cpu_ns=reply["cpu_ns"])
+            self._pids[name] += [pid, *reply["pids"]]
+        series.add([latency for reply in replies for latency in reply["latencies_ns"]], schedule.seconds)
+
+    def stop(self) -> None:
+        """Stop all workers. After a failure, their hosts do that."""
+        for writers in self._writers.values():
+            for host, pid in writers:
+                host.call("stop", pid)
+
+    def _writers_of(self, servers: Servers) -> list[Process]:
+        is_other, load = bool(servers.environment), self._load
+        if not (writers := self._writers.setdefault(is_other, [])):
+            program = [writer.__file__] if self._site.is_private else ["-m", writer.__name__]
+            hosts = self._site.clients[: load.processes]
+            for index, host in enumerate(hosts):
+                command = [host.python, "-P", *program, load.kind, load.writers, *range(index, load.processes, len(hosts))]
+                writers.append(host.start("the client program", command, servers.environment, replies=True))
+        return writers
+
+
+def measure(
+    site: Site, systems: Mapping[str, Servers], load: Load, schedule: Schedule, on_round: Callable[[str], None]
+) -> list[dict[str, Any]]:
+    """The rows of running systems under one load, on each network of the site."""
+    systems = {name: servers for name, servers in systems.items() if isinstance(servers, Cluster) or load.kind in _BLOCKING}
+    workers, rows = _Workers(site, systems, load), []
+    for name in systems:  # the workers connect, and each writes at least one key
+        workers.window(name, replace(schedule, rate=None, seconds=min(schedule.seconds, _CONNECT_S)), Series("put"))
+    for network in site.networks():
+        for name, servers in systems.items():
+            if servers.adapts_s:
+                workers.window(name, replace(schedule, warm_up_s=0, seconds=servers.adapts_s), Series("put"))
+        for call in schedule.calls:
+            series, random = {name: Series(call) for name in systems}, Random(0)
+            for number in range(schedule.rounds):
+                on_round(f"{load}, {network['network']}, {call}: round {number + 1} of {schedule.rounds}")
+                order = sorted(random.sample(list(systems), len(systems)), key=lambda name: name not in PEERS)
+                if 0 < len(PEERS.keys() & order) < len(order):
+                    time.sleep(_QUIESCENCE_S)  # or Stretto's heartbeats would take CPU time from the peers
+                for name in order:
+                    workers.window(name, schedule, series[name])
+            rows += [network | {"load": str(load)} | row for row in rows_of(series)]
+    workers.stop()
+    return rows

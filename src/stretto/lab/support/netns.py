@@ -1,4 +1,4 @@
-"""Named network namespaces, as ip(8) keeps them: make and delete them, enter one, run commands in one."""
+"""Network namespaces, mostly named ones as ip(8) keeps them: make and delete them, enter one, run commands in one."""
 
 from __future__ import annotations
 
@@ -22,9 +22,14 @@ class NoNetwork(StrettoError):
 
 
 def require(tools: Mapping[str, str]) -> None:
-    """Raise NoNetwork unless the user is root and the commands are installed. `tools` maps each command to its Debian package."""
+    """Raise NoNetwork unless the user is root and the commands are installed."""
     if os.geteuid() != 0:
         raise NoNetwork("network namespaces need root")
+    require_tools(tools)
+
+
+def require_tools(tools: Mapping[str, str]) -> None:
+    """Raise NoNetwork unless the commands are installed. `tools` maps each command to its Debian package."""
     for tool, package in tools.items():
         if shutil.which(tool) is None:
             raise NoNetwork(f"the command {tool} is not installed (Debian has it in {package})")
@@ -69,6 +74,13 @@ def entered(name: str) -> Iterator[None]:
             yield
         finally:
             _set_namespace(home.fileno())
+
+
+def enter_new() -> int:
+    """Move this thread to a new namespace without a name, and return a descriptor that keeps it alive. Raises OSError."""
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "unshare failed")
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
 
 def run(*command: str, text: str | None = None) -> str:

@@ -1,19 +1,26 @@
-"""`stretto bench --workers`: writes of ordinary worker processes, beside Multi-Paxos, Redis, etcd and another checkout."""
+"""`stretto bench --workers`: calls of ordinary worker processes, beside Multi-Paxos, Redis, etcd and another checkout."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Iterator, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from stretto.cli.output import Progress, print_facts, print_table
+from stretto.cli.output import Progress, echo, print_facts, print_table
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, count, number, plan_of
 
 if TYPE_CHECKING:
+    from stretto.lab.bench.sites.hosts_file import HostsFile
+    from stretto.lab.bench.sites.networks import Network
     from stretto.lab.bench.writes import Load
 
-SYSTEMS = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait", "etcd", "http", "etcd-http")
+ON_LOOPBACK = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait", "etcd", "http", "etcd-http")
+ACROSS_NETWORK = ("stretto", "unicast", "speculative", "multipaxos", "multipaxos-unbatched", "redis-wait", "etcd", "echo")
+SYSTEMS = tuple(dict.fromkeys(ON_LOOPBACK + ACROSS_NETWORK))
 
+_CALLS = ("put", "get")
 _MAX_WRITERS = {"processes": 256, "threads": 1_000, "tasks": 10_000, "futures": 10_000}
 _WINDOW = {"warm_up_s": 0.1, "seconds": 0.5}
 """The defaults of a window, which is far shorter than the command's other measurements."""
@@ -30,22 +37,51 @@ def _loads(options: Options) -> list[Load]:
         load = Load(int(match[1]), match[2] or "processes")
         if not 1 <= load.writers <= _MAX_WRITERS[load.kind]:
             raise ConfigurationError(f"{load} is out of range: use 1 to {_MAX_WRITERS[load.kind]}", key="--workers")
+        if options["rate_ops_s"] is not None and load.kind != "processes":
+            raise ConfigurationError(f"an open loop needs worker processes, not {load}", key="--rate")
         loads.append(load)
     return list(dict.fromkeys(loads))
 
 
-def _systems(options: Options) -> list[str]:
-    names = [name.strip() for name in options["systems"].split(",")]
+def _names(options: Options, option: str, choices: Collection[str], default: Sequence[str] = ()) -> Sequence[str]:
+    if options[option] is None:
+        return default
+    names = [name.strip() for name in options[option].split(",")]
     for name in names:
-        if name not in SYSTEMS:
-            raise ConfigurationError(f"unknown system {name!r}: choose from {', '.join(SYSTEMS)}", key="--systems")
+        if name not in choices:
+            raise ConfigurationError(f"unknown {option.removesuffix('s')} {name!r}: choose from {', '.join(choices)}", key=f"--{option}")
     return list(dict.fromkeys(names))
+
+
+def _networks(options: Options) -> list[Network]:
+    from stretto.lab.bench.sites.networks import MAX_DELAY_MS, NETWORKS, Network
+
+    if options["network"] is None and options["delay_ms"] is None:
+        return []
+    delays = (1.0,) if options["delay_ms"] is None else options["delay_ms"]
+    if not delays or not all(0 <= delay <= MAX_DELAY_MS for delay in delays):
+        raise ConfigurationError(f"invalid delays {list(delays)}: use 0 to {MAX_DELAY_MS:g} ms", key="--delay-ms")
+    return [Network(name, delay) for name in _names(options, "network", NETWORKS, ["serialised"]) for delay in dict.fromkeys(delays)]
+
+
+def _where(options: Options) -> Sequence[Network] | HostsFile:
+    from stretto.lab.bench.sites.hosts_file import load_hosts
+
+    if options["hosts"] is None:
+        return _networks(options)
+    for name in ("network", "delay_ms", "against"):
+        if words := options["given"].get(name):
+            raise ConfigurationError("applies only to this machine; leave out this option or --hosts", key=words[0])
+    return load_hosts(options["hosts"])
 
 
 def _check(options: Options) -> None:
     _loads(options)
-    _systems(options)
+    _names(options, "systems", SYSTEMS)
+    _names(options, "calls", _CALLS)
+    _networks(options)
     plan_of(options).check_durations()
+    plan_of(options).check_rate()
     check_windows(options)
 
 
@@ -53,38 +89,61 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     from stretto.lab.bench.against import Side, source_of
     from stretto.lab.bench.writes import Schedule, compare
 
+    where = _where(options)
+    systems = _names(options, "systems", SYSTEMS, ACROSS_NETWORK if where else ON_LOOPBACK)
+    calls = _names(options, "calls", _CALLS, _CALLS if where else ["put"])
     window = {name: options[name] if name in options["given"] else default for name, default in _WINDOW.items()}
+    schedule = Schedule(rounds=options["pairs"], rate=options["rate_ops_s"], calls=calls, **window)
     other = None if options["against"] is None else Side(source_of(options["against"]))
-    return compare(_systems(options), _loads(options), options["durability"], other, Schedule(rounds=options["pairs"], **window), progress)
+    return compare(systems, _loads(options), options["durability"], other, schedule, progress, where)
 
 
 def _show(found: dict[str, Any]) -> None:
-    print_table(
-        [
-            {
-                "load": load,
-                "system": name,
-                "writes/s": number(figures["writes_s"]),
-                "p50 us": number(figures["latency_us"]["p50"]),
-                "p99 us": number(figures["latency_us"]["p99"]),
-                "CPU us: caller": number(figures["caller_cpu_us"], 1),
-                "each server": number(figures["server_cpu_us"], 1),
-                "throughput relative to this row (95%)": _ratio(figures["ratio"]),
-            }
-            for load, systems in found["loads"].items()
-            for name, figures in systems.items()
-        ]
-    )
-    machine = found["measured_on"]
-    print_facts(
-        [
-            *found["systems"].items(),
-            *((name, f"skipped: {reason}") for name, reason in found["skipped"].items()),
-            ("durability", found["durability"]),
-            ("windows", f"{count(found['rounds'], 'round')} of {found['seconds']:g} s for each system"),
-            ("machine", f"{count(machine['cores'], 'core')}, {machine['python']}"),
-        ]
-    )
+    for title, rows in groupby(found["rows"], _title):
+        echo(title)
+        print_table([_cells(row, is_open_loop=found["rate"] is not None) for row in rows])
+    print_facts(_facts(found))
+
+
+def _title(row: dict[str, Any]) -> str:
+    delay = "" if row["delay_ms"] is None else f", {row['delay_ms']:g} ms one way"
+    return f"{row['call']} by {row['load']}; network: {row['network']}{delay}"
+
+
+def _cells(row: dict[str, Any], *, is_open_loop: bool) -> dict[str, str]:
+    cells = {
+        "system": row["system"],
+        "calls/s": number(row["calls_s"]),
+        "p50 us": number(row["latency_us"]["p50"]),
+        "p99 us": number(row["latency_us"]["p99"]),
+        "fast path": _percent(row["fast_path_share"], 0),
+    }
+    if is_loopback := row["network"] == "loopback":
+        cells |= {"CPU us: caller": number(row["caller_cpu_us"], 1), "each server": number(row["server_cpu_us"], 1)}
+    else:
+        cells |= {"reordered": _percent(row["reordered_share"], 2), "leader CPU us": number(row["leader_cpu_us"])}
+    if is_loopback and not is_open_loop:
+        return cells | {"throughput relative to this row (95%)": _ratio(row["ratio"])}
+    return cells | {"p50 relative to this row (95%)": _ratio(row["latency_ratio"])}
+
+
+def _facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    yield from found["systems"].items()
+    for name, reason in found["skipped"].items():
+        yield name, f"skipped: {reason}"
+    yield "durability", found["durability"]
+    yield "load", "closed loop" if found["rate"] is None else f"open loop, {found['rate']:g} calls a second"
+    yield "windows", f"{count(found['rounds'], 'round')} of {found['seconds']:g} s for each system"
+    if "ahead" in found:
+        yield "priority", "real-time" if found["ahead"] else "normal, since real-time priority needs root; other work disturbs the figures"
+    if disturbed := dict.fromkeys(row["system"] for row in found["rows"] if row["view_changes"]):
+        yield "warning", f"the leader changed during a window of {', '.join(disturbed)}; the machines may be too busy"
+    for name, machine in found.get("hosts", {"machine": found["measured_on"]}).items():
+        yield name, f"{count(machine['cores'], 'core')}, {machine['python']}"
+
+
+def _percent(share: float | None, digits: int) -> str:
+    return "-" if share is None else f"{share:.{digits}%}"
 
 
 def _ratio(ratio: dict[str, Any] | None) -> str:
@@ -96,11 +155,11 @@ def _ratio(ratio: dict[str, Any] | None) -> str:
 
 WORKERS = Measurement(
     title="Comparison with other systems",
-    what="the writes of --workers",
+    what="the calls of --workers",
     how="--workers",
     asked_by=("workers",),
-    own=("systems",),
-    shared=("against", "durability", "pairs", "seconds", "warm_up_s"),
+    own=("systems", "calls", "network", "delay_ms", "hosts"),
+    shared=("against", "durability", "pairs", "rate_ops_s", "seconds", "warm_up_s"),
     check=_check,
     measure=_measure,
     show=_show,

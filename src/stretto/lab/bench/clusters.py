@@ -1,0 +1,145 @@
+"""Stretto as a system of `stretto bench --workers`: its clusters, and what they count."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from secrets import token_hex
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from stretto.core.config import ClusterConfig, Durability, Limits, Member, Multicast
+from stretto.lab.bench.against import Side
+from stretto.lab.bench.servers import Servers
+from stretto.lab.bench.sites import probes
+from stretto.lab.bench.sites.site import Site
+from stretto.runtime.local.cluster import LOOPBACK_DATAGRAM_BYTES
+from stretto.security.keys import new_keyring
+
+_COUNTERS = ("last_position", "delayed_requests", "reconciliations", "view_changes")
+_PATH_CHANGE_S = 1.0
+"""The time within which a leader of `adaptive` changes to the better path."""
+
+
+class Settings(NamedTuple):
+    """The differences between the measured clusters."""
+
+    protocol: str = "adaptive"
+    multicast: bool = True
+    keys: bool = False
+
+
+CLUSTERS = {
+    "stretto": Settings(),
+    "unicast": Settings(multicast=False),
+    "keys": Settings(keys=True),
+    "speculative": Settings("speculative"),
+    "multipaxos": Settings("multipaxos-batched", multicast=False),
+    "multipaxos-unbatched": Settings("multipaxos", multicast=False),
+}
+
+
+class Cluster(Servers):
+    """A replica of the key-value store on each server. With `other`, replicas and clients run the code of that checkout."""
+
+    def __init__(self, site: Site, settings: Settings, durability: Durability, other: Side | None = None) -> None:
+        self._site = site
+        self._config = config = _configure(site, settings, durability)
+        self._file = file = f"{config.name}/cluster.toml"
+        self.target = {"client": "stretto", "file": file}
+        self.environment = {} if other is None else {"PYTHONPATH": str(other.source)}
+        self.adapts_s = _PATH_CHANGE_S if config.protocol == "adaptive" and not site.is_loopback else 0.0
+        self.description = f"{config.n} replicas of {config.protocol}, {'with' if config.multicast else 'without'} multicast"
+        self.description += (", encrypted" if config.keys else "") + (f", from {other.source}" if other else "")
+        self._write_files()
+        self.processes = []
+        for index, host in enumerate(site.servers):
+            command = [host.python, "-P", "-m", "stretto", "replica", "--config", file, "--index", index, "--bootstrap"]
+            data = ["--data", f"{config.name}/{index}"] if durability == "disk" else []
+            self.processes.append(host.start(f"replica {index}", [*command, *data], self.environment))
+        if other is None:
+            self.wait_for(site.servers[0], probes.replicas_ready, file)
+        else:  # it may have another message version
+            self.wait_for(site.servers[0], probes.command, ["status", "--config", file], self.environment)
+
+    def _write_files(self) -> None:
+        config, keyring = self._config, msgspec.json.encode(new_keyring()).decode()
+        for host in self._site.hosts:
+            multicast = config.multicast and replace(config.multicast, interface=host.address)
+            host.call("write", self._file, replace(config, multicast=multicast).to_toml())
+            if config.keys:
+                host.call("write", f"{config.name}/{config.keys}", keyring)
+
+    def place_leader(self) -> None:
+        """See `Servers.place_leader`."""
+        if self._metrics().get("leader"):
+            self.wait_for(self._site.servers[0], probes.command, ["leader", "move", "0", "--config", self._file], self.environment)
+
+    @contextmanager
+    def counting(self, counts: Counter[str]) -> Iterator[None]:
+        """Also add the leader's counters, and across a network the order of the multicasts."""
+        multicast = None if self._site.is_loopback else self._config.multicast
+        if multicast:
+            for host in self._site.servers:
+                host.call("start_capture", multicast.group, multicast.port)
+        before = self._metrics()
+        with super().counting(counts):
+            yield
+        after = self._metrics()
+        counts.update({name: after[name] - before[name] for name in _COUNTERS if name in before and name in after})
+        if multicast:
+            counts.update(count_reordered([host.call("end_capture") for host in self._site.servers]))
+
+    def _metrics(self) -> dict[str, int]:
+        return self._site.servers[0].probe(probes.metrics, self._file) or {}
+
+
+def _configure(site: Site, settings: Settings, durability: Durability) -> ClusterConfig:
+    replicas = tuple(Member(host.address, host.free_port()) for host in site.servers)
+    multicast: Multicast | None = None
+    if settings.multicast and site.multicast is not None:
+        ports = set(site.servers[0].call("free_ports", len(replicas))) - {replica.port for replica in replicas}
+        multicast = replace(site.multicast, port=ports.pop())
+    return ClusterConfig(
+        replicas,
+        protocol=settings.protocol,
+        durability=durability,
+        multicast=multicast,
+        limits=Limits(max_datagram_bytes=LOOPBACK_DATAGRAM_BYTES) if site.is_loopback else Limits(),
+        name=f"bench-{token_hex(4)}",
+        keys="cluster.keys" if settings.keys or not site.is_private else "",
+    )
+
+
+def count_reordered(arrivals: Sequence[Sequence[int]]) -> dict[str, int]:
+    """Count the `multicasts` that all servers received, and those of them that were `reordered`.
+
+    A multicast is reordered if some server received it after one that the first server received later. Retransmissions do not count.
+    """
+    common = set(arrivals[0]).intersection(*arrivals[1:])
+    first, *others = ([multicast for multicast in dict.fromkeys(order) if multicast in common] for order in arrivals)
+    positions = {multicast: position for position, multicast in enumerate(first)}
+    reordered = set()
+    for order in others:
+        highest = 0
+        for multicast in order:
+            if positions[multicast] < highest:
+                reordered.add(multicast)
+            highest = max(highest, positions[multicast])
+    return {"multicasts": len(common), "reordered": len(reordered)}
+
+
+class Gateway(Servers):
+    """A default cluster behind one HTTP gateway, which counts as one more server."""
+
+    def __init__(self, site: Site, durability: Durability) -> None:
+        cluster, host = Cluster(site, Settings(), durability), site.servers[0]
+        port = host.free_port()
+        command = [host.python, "-P", "-m", "stretto", "gateway", "--config", cluster.target["file"], "--listen", f"{host.address}:{port}"]
+        self.processes = [*cluster.processes, host.start("stretto gateway", command)]
+        self.target = {"client": "http", "host": host.address, "port": port}
+        self.description = f"{cluster.description}, through one stretto gateway and http.client"
+        self.wait_for(host, probes.post, self.target, "/call/get", {"key": ""})

@@ -1,0 +1,113 @@
+"""Checks and requests that a supervisor makes on its host, since the benchmark itself may have no route to the servers.
+
+Arguments and results are plain data. A probe raises StrettoError or OSError if its servers are not ready.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+from importlib.util import find_spec
+from shutil import which
+from typing import TYPE_CHECKING, Any
+
+from stretto.core.errors import StrettoError
+
+if TYPE_CHECKING:
+    from stretto.lab.bench.writer import Target
+
+_TIMEOUT_S = 5
+
+
+def machine() -> dict[str, Any]:
+    """See `machine.measured_on`."""
+    from stretto.lab.bench.machine import measured_on
+
+    return measured_on()
+
+
+def version(package: str) -> str:
+    """The installed version of a Python package."""
+    from importlib import metadata
+
+    return metadata.version(package)
+
+
+def missing(programs: list[str], modules: dict[str, str]) -> str | None:
+    """Name the first program or module that is not installed, if any. `modules` maps each to the packages that provide it."""
+    for program in programs:
+        if which(program) is None:
+            return f"{program} is not on the PATH"
+    for module, packages in modules.items():
+        if find_spec(module.partition(".")[0]) is None or find_spec(module) is None:
+            return f"{module} is not installed: pip install {packages}"
+    return None
+
+
+def metrics(file: str) -> dict[str, Any] | None:
+    """The metrics of replica 0; None if it does not reply, as a release with another message version never does."""
+    from stretto.core.config import load_config
+    from stretto.runtime.admin.metrics import metrics_or_none
+
+    return metrics_or_none(load_config(file), 0, _TIMEOUT_S)
+
+
+def command(words: list[str], environment: dict[str, str]) -> None:
+    """Run a command of Stretto, with these additions to the environment."""
+    line = [sys.executable, "-P", "-m", "stretto", *words]
+    done = subprocess.run(line, env=os.environ | environment, input="", capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise StrettoError(f"stretto {words[0]} failed: {(done.stderr or done.stdout).strip()}")
+
+
+def replicas_ready(file: str) -> None:
+    """Check that all replicas of a cluster serve."""
+    from stretto.core.config import load_config
+    from stretto.runtime.admin.metrics import fetch_status
+
+    config = load_config(file)
+    for index, replica in enumerate(config.replicas):
+        if not fetch_status(config, index).is_normal:
+            raise StrettoError(f"replica {index} at {replica.host} does not serve; check that UDP passes between the servers")
+
+
+def redis_ready(target: Target, replicas: int) -> str:
+    """Check that all replicas of a Redis primary acknowledge a write. Returns its version."""
+    import redis
+    from stretto.lab.bench.writer import redis_client
+
+    try:
+        with redis_client(target) as client:
+            client.set("ready", 1)
+            if (acknowledged := client.wait(replicas, 100)) < replicas:
+                raise StrettoError(f"only {acknowledged} of {replicas} replicas of Redis acknowledge writes")
+            return str(client.info()["redis_version"])
+    except redis.RedisError as error:
+        raise StrettoError(str(error)) from None
+
+
+def post(target: Target, path: str, body: object) -> Any:
+    """Make one request to a JSON gateway."""
+    from http.client import HTTPException
+
+    from stretto.lab.bench.writer import http_connection, post_json
+
+    try:
+        with closing(http_connection(target)) as connection:
+            return post_json(connection, path, body)
+    except (HTTPException, OSError) as error:
+        raise StrettoError(f"{target['host']}:{target['port']}: {error}") from None
+
+
+def etcd_ready(members: list[Target]) -> str:
+    """Make the first member of etcd its leader. Returns its version."""
+    statuses = [post(member, "/v3/maintenance/status", {}) for member in members]
+    ids = [status["header"]["member_id"] for status in statuses]
+    leader = statuses[0].get("leader")
+    if leader not in ids:
+        raise StrettoError("etcd has no leader")
+    if leader != ids[0]:
+        post(members[ids.index(leader)], "/v3/maintenance/transfer-leadership", {"targetID": ids[0]})
+    return str(statuses[0]["version"])
