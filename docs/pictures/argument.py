@@ -22,6 +22,7 @@ INK, FAINT, BLUE, RED = "#6e7b87", "#6e7b8766", "#2f8fcb", "#e0662a"
 DESIGNS = {
     "plain": ("Plain multicast", "shortest paths"),
     "topology_aware": ("Topology-aware", "paths of equal length"),
+    "prioritised": ("High-priority", "and ahead of other traffic"),
     "serialised": ("Serialised", "all through one switch"),
 }
 MAX_SHARE, MAX_OPS_S = 0.125, 100_000
@@ -34,12 +35,13 @@ def draw(rows: Rows, file: Path) -> None:
     paxos = rows.where(part="worth", protocol="multipaxos").median("throughput_ops_s")
     best = worth.where(protocol="speculative", design="serialised").median("throughput_ops_s")
     times = {2: "two", 3: "three", 4: "four"}[round(best / paxos)]
-    figure = Figure(figsize=(10, 4.2))
-    left, right = figure.add_axes((0.33, 0.04, 0.15, 0.63)), figure.add_axes((0.61, 0.04, 0.37, 0.63))
-    figure.text(0.012, 0.93, f"Order in the network makes replication {times} times as fast", size=20, weight="bold", va="center")
+    figure = Figure(figsize=(10, 4.8))
+    left, right = figure.add_axes((0.33, 0.04, 0.15, 0.7)), figure.add_axes((0.61, 0.04, 0.37, 0.7))
+    heading = f"Simulated: ordered multicast gives {times} times the throughput of Paxos"
+    figure.text(0.012, 0.93, heading, size=16.5, weight="bold", va="center")
     for axes, x, title in ((left, 0.245, "Messages out of order"), (right, 0.525, "Operations a second, Speculative Paxos")):
-        figure.text(x, 0.78, title, size=12.5, va="center")
-        axes.set(xlim=(0, 1), ylim=(2.45, -0.5))
+        figure.text(x, 0.8, title, size=12.5, va="center")
+        axes.set(xlim=(0, 1), ylim=(len(DESIGNS) - 0.55, -0.5))
         axes.axis("off")
     for place, (design, (name, how)) in enumerate(DESIGNS.items()):
         share = order.where(design=design).median("overtaken")
@@ -55,7 +57,7 @@ def draw(rows: Rows, file: Path) -> None:
             axes.annotate(text, (0, place), (-9, 0), textcoords="offset points", size=15, weight="bold", ha="right", va="center")
         height = figure.transFigure.inverted().transform(left.transData.transform((0, place)))[1]
         figure.text(0.012, height + 0.025, name, size=14, weight="bold", va="center")
-        figure.text(0.012, height - 0.04, how, size=11, va="center")
+        figure.text(0.012, height - 0.035, how, size=11, va="center")
     for axes in (left, right):
         axes.axvline(0, color=FAINT, linewidth=2)
     right.axvline(paxos / MAX_OPS_S, color=INK, linewidth=2)

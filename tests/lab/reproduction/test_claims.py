@@ -159,6 +159,13 @@ def test_order_is_drawn_by_the_rate_of_messages_and_by_other_traffic() -> None:
     assert drawn == {"fabric-rate-even": ((1_000, 0.01),), "fabric-order-even": ((0.5, 0.02),)}
 
 
+def test_batched_paxos_is_compared_at_its_best_pipeline_depth() -> None:
+    shared = {"part": "many", "replicas": 3, "rate": 0.0, "command": ""}
+    rows = [shared | {"protocol": name, "throughput_ops_s": 9} for name in ("adaptive", "speculative")]
+    rows += [shared | {"protocol": "multipaxos-batched", "pipeline": depth, "throughput_ops_s": ops} for depth, ops in ((1, 10), (32, 2))]
+    assert find(argument, "argument-adaptive", rows).value == pytest.approx(0.9)
+
+
 def test_adaptive_is_judged_where_it_is_worst_against_the_better_rival() -> None:
     def case(part: str, **throughputs: float) -> list[dict[str, Any]]:
         shared = {"part": part, "dear": False, "replicas": 3, "rate": 0.2}

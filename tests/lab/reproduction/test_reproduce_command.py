@@ -56,16 +56,16 @@ def test_a_reproduction(tmp_path: Path, costs_file: Path, tiny: None, capsys: py
 @pytest.mark.thorough
 @pytest.mark.timeout(1_200)
 @pytest.mark.release
-def test_all_claims_of_the_argument_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_verdicts_of_the_argument_are_those_of_the_manual(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["reproduce", "--only", "argument", "--quick", "--out", str(tmp_path), "--workers", "1", "--json"]) == 0
     claims = json.loads(capsys.readouterr().out)["claims"]
     assert {claim["claim"]: claim["verdict"] for claim in claims} == {
-        "argument-order": "reproduced",
+        "argument-order": "explained",
         "argument-serialised": "reproduced",
         "argument-throughput": "reproduced",
         "argument-latency": "explained",
         "argument-crossing": "explained",
-        "argument-batching": "reproduced",
+        "argument-batching": "partly",
         "argument-adaptive": "reproduced",
     }
 

@@ -24,7 +24,7 @@ _MAX_COMMANDS = 400
 
 _LEAD = (
     "State machine replication on networks that deliver messages mostly in one order: every experiment run again with Stretto, and each "
-    "claim beside its result."
+    "claim beside its result. <strong>Every figure is simulated</strong>, unless it is said to be from real processes or switches."
 )
 _BUSY = (
     '<p class="warning">This machine was busy with something else when the run began. Measurements on it, of real processes and in a '

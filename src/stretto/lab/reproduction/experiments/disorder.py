@@ -98,7 +98,8 @@ def _crossing_found(disturbance: str) -> Callable[[Rows], Finding]:
         paxos = rows.where(disturbance=disturbance, protocol=_PAXOS, rate=highest).median("throughput_ops_s")
         often = mine.where(rate=highest).median("reconciliations_per_s")
         reason = f"With {highest:.0%} {_WORDS[disturbance]} Speculative Paxos reconciles {often:,.0f} times a second, keeps "
-        reason += f"{worst / still:.0%} of its throughput, and has {worst / paxos:.2f} times that of Multi-Paxos."
+        reason += f"{worst / still:.0%} of its throughput, and has {worst / paxos:.2f} times that of Multi-Paxos. "
+        reason += "Simulated merges are free, so real processes cross at a lower rate."
         if at is None:
             return Finding(float("inf"), f"never below Paxos up to {highest:.0%}", f"It stays above longer than claimed. {reason}")
         direction = "longer" if at > _CLAIMED[disturbance] else "less long"
@@ -203,12 +204,12 @@ _CLAIMS = (
         "reorder-crossing", "Reordering: where Speculative Paxos falls below Paxos",
         NSDI15, "evaluation",
         "When more than about 0.1% of messages are reordered, reconciliations cost so much that performance falls below that of Paxos.",
-        "about 0.1%", ("speculative", _PAXOS), Near(_CLAIMED[_REORDER], 3, 10, more_is_better=True), _crossing_found(_REORDER),
+        "about 0.1%", ("speculative", _PAXOS), Near(_CLAIMED[_REORDER], 3, 10), _crossing_found(_REORDER),
     ),
     Claim(
         "loss-crossing", "Loss: where Speculative Paxos falls to Paxos",
         OSDI16, "evaluation", "At 1% of messages lost, the throughput of Speculative Paxos has fallen to that of Paxos.",
-        "about 1%", ("speculative", _PAXOS), Near(_CLAIMED[_LOSS], 3, 10, more_is_better=True), _crossing_found(_LOSS),
+        "about 1%", ("speculative", _PAXOS), Near(_CLAIMED[_LOSS], 3, 10), _crossing_found(_LOSS),
     ),
     *(
         Claim(
