@@ -2,6 +2,8 @@
 
 import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 from textwrap import dedent
 
@@ -11,7 +13,7 @@ from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
 
 PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
-OLD, NEW = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
+OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
 
 
 @pytest.mark.thorough
@@ -42,7 +44,10 @@ def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_
     try:
         stretto("cluster", "up")
         stretto("call", "place", "1", "tea")
-        stretto("backup", "make", "first.backup")
+        stretto("backup", "make", "shop.backup")
+        deploy(NEW)
+        assert stretto("backup", "dump", "shop.backup") == '{"container":"orders","key":1,"value":{"item":"tea"}}\n'
+        subprocess.run([sys.executable, "-c", REHEARSAL], cwd=tmp_path, check=True, timeout=120)
 
         restart_all(NEW.replace("old.euros", "old.dollars"))
         wait_until("attempted_version", 2)
@@ -63,7 +68,7 @@ def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_
         for data in tmp_path.glob("replica-*.data"):
             shutil.rmtree(data)
         deploy(fixed)
-        stretto("cluster", "up", "--restore", "first.backup")
+        stretto("cluster", "up", "--restore", "shop.backup")
         assert "Order(item='tea', note='')" in stretto("call", "place", "1", "other")
     finally:
         cluster.stop()

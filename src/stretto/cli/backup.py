@@ -35,7 +35,7 @@ file_argument = click.argument("file", type=click.Path(path_type=Path))
 
 @click.group()
 def command() -> None:
-    """Back up a running cluster, verify a backup, or rescue the state of surviving replicas.
+    """Back up a running cluster, verify or dump a backup, or rescue the state of surviving replicas.
 
     A restore creates a new cluster: run stretto cluster up --restore FILE, or stretto replica --restore FILE on each machine and
     then stretto begin. The new cluster may have a different number of replicas, and a different protocol.
@@ -86,6 +86,33 @@ def verify(file: Path, as_json: bool) -> None:
     else:
         written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.written_s))
         echo(f"ok: {header.service}, cluster {header.cluster!r}, position {header.position:,}, written {written}")
+
+
+@command.command()
+@file_argument
+@click.pass_obj
+def dump(owns_process: bool, file: Path) -> None:
+    """Print the data in a backup as JSON lines, one for each item of the service's containers.
+
+    A line has the name of the "container", the "value", and for a map the "key". Bytes are in base64. The command imports the
+    service that the backup names, and loads the whole state into memory. It runs no upgrade.
+    """
+    from stretto.runtime.system.hash_seed import adopt_hash_seed
+    from stretto.storage.backup import read_header, read_records
+
+    header = read_header(file)
+    if owns_process:
+        adopt_hash_seed(header.cluster)  # a rescued file holds calls
+
+    from functools import reduce
+    from operator import or_
+
+    from stretto.cli.backup_dump import print_items
+    from stretto.replication.records import RECORDS
+
+    print_items(file, header.service)
+    if calls := _count_calls(read_records(file, reduce(or_, RECORDS))):
+        echo(f"warning: this code has executed the backup's logged calls ({calls:,}); the cluster's may have had other effects", err=True)
 
 
 @command.command()

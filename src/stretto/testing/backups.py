@@ -1,0 +1,87 @@
+"""The data of a backup, without a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import reduce
+from operator import or_
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from stretto.core.config import Limits
+from stretto.core.errors import ConfigurationError
+from stretto.core.state_machine import FAILURE
+from stretto.replication.records import RECORDS
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.services.containers import Cell, Map
+from stretto.services.encoded_containers import mutable_type_of
+from stretto.services.service import Service, ServiceCodec, ServiceMachine
+from stretto.services.undo_log import Container
+from stretto.services.versions import has
+from stretto.storage.backup import check, read_records
+
+
+def read_backup(file: str | Path, service_class: type[Service]) -> dict[str, Any]:
+    """Load a backup in this process, upgrade it to the version of `service_class`, and return the contents of each container by name.
+
+        data = read_backup("shop.backup", Shop)
+        assert data["orders"][1] == Order("tea")
+
+    A map gives a dict in the order of its keys, a `List` or `SortedSet` a list, and a `Cell` its value. As in a running cluster,
+    `restored` is not called. A rescued file holds calls, which are executed again.
+
+    Raises ConfigurationError if the file is damaged or the class cannot read it, and the ApplicationError with which the upgrade fails.
+    """
+    backup = LoadedBackup(Path(file), service_class)
+    backup.upgrade()
+    return {name: _contents(container) for name, container in backup.containers().items()}
+
+
+class _UnrestoredMachine(ServiceMachine):
+    def restored(self, time_ns: int, entropy: int = 0) -> None:
+        """Leave the state as it was in its cluster."""
+
+
+class LoadedBackup:
+    """The state of a service in a backup, at the backup's version. Raises ConfigurationError as `read_backup` does."""
+
+    def __init__(self, file: Path, service_class: type[Service]) -> None:
+        self._codec, self._machine = ServiceCodec(service_class), _UnrestoredMachine(service_class)
+        header, limits = check(file), Limits()
+        state = ReplicatedState(self._machine, limits.max_sessions, limits.checkpoint_operations)
+        try:
+            state.begin_with(bytes.fromhex(header.life), read_records(file, reduce(or_, RECORDS), header))
+        except msgspec.DecodeError as error:
+            raise ConfigurationError(f"is a backup of {header.service} that {self._codec.name} cannot read: {error}", file=file) from None
+        self._time_ns = state.time_ns
+
+    def upgrade(self) -> None:
+        """Activate the newest version. A failure has the service's own exception as its cause."""
+        causes: list[BaseException] = []
+        self._machine.on_mistake = lambda error, location: causes.append(error)
+        result = self._machine.change_version(self._machine.code_version, self._time_ns, 0)
+        if result.startswith(FAILURE):
+            raise self._codec.failure(result) from next(iter(causes), None)
+
+    def containers(self) -> dict[str, Container]:
+        """The containers of the active version, in the order of their names."""
+        declared = self._machine.service.__stretto_context__.containers
+        return {name: declared[name] for name in sorted(declared) if has(self._machine.version, declared[name])}
+
+
+def items_of(container: Container) -> Iterator[dict[str, Any]]:
+    """Yield each item of a container with its `value` and, in a map, its `key`. Values are decoded one at a time."""
+    value_type, state = mutable_type_of(container), container.state()
+    decode = value_type.decode if value_type else lambda value: value
+    if isinstance(container, Map):
+        return ({"key": key, "value": decode(value)} for key, value in state)
+    return ({"value": decode(value)} for value in (state if isinstance(state, list) else [state]))
+
+
+def _contents(container: Container) -> Any:
+    if isinstance(container, Map):
+        return {item["key"]: item["value"] for item in items_of(container)}
+    values = [item["value"] for item in items_of(container)]
+    return values[0] if isinstance(container, Cell) else values

@@ -1,0 +1,102 @@
+"""`read_backup` and `stretto backup dump` show the data of a backup."""
+
+import json
+
+import pydantic
+import pytest
+
+from stretto import Cell, ConfigurationError, List, Map, OperationFailed, Service, SortedSet, operation
+from stretto.cli.main import run
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.storage.backup import Header, write
+from stretto.testing import read_backup
+
+
+class Seat(pydantic.BaseModel):
+    owner: str = pydantic.Field(exclude=True)
+
+
+class Seats(Service):
+    def __init__(self):
+        self.seats, self.rows, self.notes = Map[tuple[str, int], Seat](), SortedSet[str](), List[bytes]()
+        self.numbers = Cell[list[int]]([])
+
+    @operation
+    def book(self, row: str, number: int) -> None:
+        self.seats[row, number] = Seat(owner="Ada")
+        self.rows.add(row)
+        self.notes.append(b"\xff")
+        self.numbers.value.append(number)
+
+    def restored(self):
+        self.seats.clear()
+
+
+class Counted(Seats):
+    version, previous = 2, Seats
+
+    def upgrade(self, old):
+        self.numbers.value.append(len(old.seats))
+
+
+def backup_in(directory, service=f"{__name__}:Counted"):
+    """A backup of version 1."""
+    machine, file = ServiceMachine(Seats), directory / "seats.backup"
+    state = ReplicatedState(machine, 1, 1)
+    state.begin_life(bytes(16))
+    state.begin_with(bytes(16), [])
+    machine.execute(ServiceCodec(Seats).encode("book", ["A", 7]), 1, 0)
+    write(file, Header("seats", service, "adaptive", bytes(16).hex(), 1, 0), state.pieces())
+    return file
+
+
+def test_read_backup_upgrades_and_does_not_call_restored(tmp_path):
+    expected = {"seats": {("A", 7): Seat(owner="Ada")}, "rows": ["A"], "notes": [b"\xff"], "numbers": [7, 1]}
+    assert read_backup(backup_in(tmp_path), Counted) == expected
+
+
+def test_failed_upgrade_has_its_cause(tmp_path):
+    class Broken(Counted):
+        def upgrade(self, old):
+            old.seats["B", 1]
+
+    with pytest.raises(OperationFailed) as caught:
+        read_backup(backup_in(tmp_path), Broken)
+    assert isinstance(caught.value.__cause__, KeyError)
+
+
+def test_class_that_lacks_a_container_is_refused(tmp_path):
+    class Other(Seats):
+        def __init__(self):
+            pass
+
+    with pytest.raises(ConfigurationError, match=r"that Other cannot read.*no container"):
+        read_backup(backup_in(tmp_path), Other)
+
+
+def test_dump_prints_the_stored_version(tmp_path, capsys):
+    assert run(["backup", "dump", str(backup_in(tmp_path))]) == 0
+    assert [*map(json.loads, capsys.readouterr().out.splitlines())] == [
+        {"container": "notes", "value": "/w=="},
+        {"container": "numbers", "value": [7]},
+        {"container": "rows", "value": "A"},
+        {"container": "seats", "key": ["A", 7], "value": {"owner": "Ada"}},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("service", "end", "reason"),
+    [
+        (f"{__name__}:Seats", -1, "damaged or cut off"),
+        ("nowhere:Seats", None, "cannot import"),
+        ("stretto.core.state_machine:NullMachine", None, "no containers"),
+    ],
+)
+def test_dump_refuses_what_it_cannot_read(tmp_path, capsys, service, end, reason):
+    file = backup_in(tmp_path, service)
+    file.write_bytes(file.read_bytes()[:end])
+    assert run(["backup", "dump", str(file)]) == 2
+    output, errors = capsys.readouterr()
+    assert not output
+    assert reason in errors
