@@ -5,7 +5,7 @@
 name: stretto
 
 x-replica: &replica
-  image: stretto
+  # Without `image`, each service gets a name of its own. Parallel builds of one name can fail.
   build: { context: .., dockerfile: deploy/Containerfile }
   restart: always
   stop_grace_period: 10m # for the final checkpoint of a large state

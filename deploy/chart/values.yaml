@@ -5,7 +5,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# These three, with the release's name, identify the cluster. An upgrade cannot change them.
+# Replaces the release's name in all names, as a subchart needs. Another name is another cluster.
+fullnameOverride: ""
+
+# These three, with that name, identify the cluster. An upgrade cannot change them.
 service: stretto.apps.kv:KeyValueStore
 protocol: adaptive
 replicas: 3

@@ -78,3 +78,7 @@ def test_all_pods_are_created_and_upgrades_keep_the_members(api, tmp_path):
 def test_bad_values_are_refused(tmp_path, values, message):
     with pytest.raises(HelmError, match=message):
         render(tmp_path, f"--set={values}")
+
+
+def test_subchart_takes_a_condition_and_a_name_of_its_own(tmp_path):
+    assert render(tmp_path, ALL_PARTS, "--set=enabled=true,fullnameOverride=orders", release="parent") == render(tmp_path, ALL_PARTS)

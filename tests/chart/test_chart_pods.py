@@ -119,6 +119,7 @@ def start_for_the_first_time(release):
     outputs = [pods[command[2]].execute(*command[4:]) for command in COMMANDS if command[:2] == ["kubectl", "exec"]]
     assert outputs[-1].strip() == "hello"
     release.await_probe("readiness", *REPLICAS, GATEWAY)
+    release.await_probe("liveness", GATEWAY)
     assert first.request("metrics", "/metrics", Authorization=bearer("http-token"))[0] == 200
     [url] = [text for text in MANUAL.split("`") if text.startswith("stretto://")]
     assert release.pods[GATEWAY].execute("stretto", "kv", "get", "greeting", "--config", url).strip() == "hello"
@@ -193,6 +194,7 @@ def test_redis_gateway_with_tls(release, tmp_path):
     release.publish_names()
     release.pods[0].execute("stretto", "begin")
     release.await_probe("readiness", 0, GATEWAY)
+    release.await_probe("liveness", GATEWAY)
     tls = {"ssl": True, "ssl_ca_certs": "tls.crt", "ssl_check_hostname": False}
     with redis.Redis(gateway.address, gateway.port("gateway"), password=Path("password").read_text().strip(), **tls) as client:
         assert client.incr("visits") == 1

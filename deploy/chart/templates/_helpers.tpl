@@ -1,6 +1,11 @@
+{{/* The name of the cluster, and the prefix of all its objects. */}}
+{{- define "stretto.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{/* The DNS domain of the replicas. */}}
 {{- define "stretto.domain" -}}
-{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "stretto.name" $ }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
 {{/* The values on which replicas and their data must agree. Volumes store this text: keep its form. */}}
@@ -11,7 +16,7 @@ replicas={{ .Values.replicas }},service={{ .Values.service }},protocol={{ .Value
 {{/* The labels of a component. Takes (list $ COMPONENT). */}}
 {{- define "stretto.labels" -}}
 app.kubernetes.io/name: stretto
-app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "stretto.name" (first .) | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
@@ -25,7 +30,7 @@ stretto/identity: {{ include "stretto.identity" (first .) | sha256sum | trunc 16
 {{- end }}
 
 {{- define "stretto.config" -}}
-name = {{ .Release.Name | quote }}
+name = {{ include "stretto.name" $ | quote }}
 service = {{ .Values.service | quote }}
 protocol = {{ .Values.protocol | quote }}
 durability = "disk"
@@ -34,7 +39,7 @@ security = "keys"
 {{ .Values.settings | default "" | trim }}
 {{ range until (int .Values.replicas) }}
 [[replicas]]
-host = "{{ $.Release.Name }}-{{ . }}.{{ include "stretto.domain" $ }}"
+host = "{{ include "stretto.name" $ }}-{{ . }}.{{ include "stretto.domain" $ }}"
 port = 7000
 {{ end }}
 [http]

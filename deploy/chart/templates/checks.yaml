@@ -4,8 +4,8 @@
   {{- fail "no image is named: set image.repository and image.tag to one built from deploy/Containerfile" }}
 {{- end }}
 
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
-  {{- fail (printf "%q cannot name pods and Services: use at most 52 letters, digits and dashes, with a letter first" .Release.Name) }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" (include "stretto.name" $)) }}
+  {{- fail (printf "%q cannot name pods and Services: use at most 52 letters, digits and dashes, with a letter first" (include "stretto.name" $)) }}
 {{- end }}
 
 {{- if has "--bootstrap" .Values.extraArgs }}
@@ -26,7 +26,7 @@
 {{- /* Volumes outlive a release, so this also checks an installation after `helm uninstall`. */}}
 {{- $wanted := include "stretto.identity" . }}
 {{- range until (int .Values.replicas) }}
-  {{- $name := printf "data-%s-%d" $.Release.Name . }}
+  {{- $name := printf "data-%s-%d" (include "stretto.name" $) . }}
   {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $name }}
   {{- $stored := dig "metadata" "annotations" "stretto/identity" $wanted $claim }}
   {{- if ne $stored $wanted }}

@@ -1,6 +1,6 @@
 {{- range $kind, $gateway := .Values.gateways }}
 {{- if $gateway.enabled }}
-{{- $name := printf "%s-%s" $.Release.Name $kind }}
+{{- $name := printf "%s-%s" (include "stretto.name" $) $kind }}
 {{- $component := list $ $kind }}
 {{- $labels := include "stretto.labels" $component }}
 ---
@@ -74,6 +74,14 @@ spec:
             {{- end }}
           ports:
             - { name: gateway, containerPort: {{ $gateway.port }} }
+          livenessProbe:
+            {{- if eq $kind "http" }}
+            httpGet: { path: /livez, port: gateway, scheme: {{ empty $gateway.tlsSecretName | ternary "HTTP" "HTTPS" }} }
+            {{- else }}
+            tcpSocket: { port: gateway }
+            {{- end }}
+            timeoutSeconds: 10
+            failureThreshold: 12
           readinessProbe:
             {{- if eq $kind "http" }}
             httpGet: { path: /readyz, port: gateway, scheme: {{ empty $gateway.tlsSecretName | ternary "HTTP" "HTTPS" }} }
@@ -97,7 +105,7 @@ spec:
             sources:
               {{- include "stretto.configSource" $ | nindent 14 }}
               - secret:
-                  name: {{ $gateway.secretName | default (printf "%s-gateway" $.Release.Name) | quote }}
+                  name: {{ $gateway.secretName | default (printf "%s-gateway" (include "stretto.name" $)) | quote }}
                   items:
                     - { key: gateway.keys, path: gateway.keys }
                     - { key: password, path: password }

@@ -1,10 +1,10 @@
 {{- $component := list . "replica" }}
 {{- $labels := include "stretto.labels" $component }}
-{{- $secret := .Values.secretName | default (printf "%s-keys" .Release.Name) -}}
+{{- $secret := .Values.secretName | default (printf "%s-keys" (include "stretto.name" $)) -}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "stretto.name" $ | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- $labels | nindent 4 }}
@@ -23,7 +23,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "stretto.name" $ | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- $labels | nindent 4 }}
@@ -36,12 +36,12 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "stretto.name" $ | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- $labels | nindent 4 }}
 spec:
-  serviceName: {{ .Release.Name | quote }}
+  serviceName: {{ include "stretto.name" $ | quote }}
   replicas: {{ .Values.replicas }}
   # The default policy waits until the first pod is ready, which takes a majority.
   podManagementPolicy: Parallel
