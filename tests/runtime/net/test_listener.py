@@ -1,4 +1,4 @@
-"""A server at the limit of its files."""
+"""A server's listening sockets, and the limit of its files."""
 
 import asyncio
 import errno
@@ -6,7 +6,9 @@ import logging
 import socket
 import ssl
 
-from stretto.runtime.net.listener import Server
+import pytest
+
+from stretto.runtime.net.listener import Server, listeners_at
 from stretto.runtime.system.error_policy import Failures
 
 
@@ -39,3 +41,10 @@ def test_stalled_handshake_is_evicted_for_the_next_client():
         server.close()
 
     asyncio.run(main())
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+def test_ipv6_wildcard_also_accepts_ipv4():
+    [wildcard] = asyncio.run(listeners_at("::", 0, 1))
+    with wildcard, socket.create_connection(("127.0.0.1", wildcard.getsockname()[1])) as client:
+        assert client.getpeername()[1] == wildcard.getsockname()[1]

@@ -153,7 +153,11 @@ class Server:
 
 
 async def listeners_at(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """A listening socket for each address of `host`. Raises OSError."""
+    """A listening socket for each address of `host`. That of `::` also takes IPv4. Raises OSError."""
+    if host == "::" and socket.has_dualstack_ipv6():  # asyncio would set IPV6_V6ONLY
+        listener = socket.create_server((host, port), family=socket.AF_INET6, backlog=backlog, dualstack_ipv6=True)
+        listener.setblocking(False)
+        return [listener]
     bound = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
     try:
         listeners = [sock.dup() for sock in bound.sockets]
