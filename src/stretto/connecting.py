@@ -107,6 +107,8 @@ def _gateway(target: Target, request_timeout_ms: float | None, keys: str | Path 
 def _url_options(url: str, request_timeout_ms: float | None, keys: str | Path | None) -> UrlOptions:
     from stretto.client.seed_thread import UrlOptions
 
+    for name in catalog.protocol_names():  # an import in the seeds' thread would hang a child that is forked meanwhile
+        catalog.protocol(name)
     return UrlOptions(parse_url(url), catalog.protocol_for, request_timeout_ms, keys)
 
 

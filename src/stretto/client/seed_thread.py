@@ -7,6 +7,7 @@ from concurrent.futures import wait
 from contextlib import suppress
 from copy import copy
 from functools import partial
+from importlib import import_module
 from math import inf
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -21,6 +22,7 @@ from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.runtime.admin.seeds import DEFAULT_TIMEOUT_S, POLL_S, SeedLookup, default_key_file
 from stretto.runtime.host.client_host import ClientState
+from stretto.runtime.net.sockets import NetworkMissing
 from stretto.runtime.system.threads import aside
 from stretto.security.keys import read_keys
 
@@ -46,6 +48,7 @@ class UrlOptions:
         self.key_file = str(Path(keys).absolute()) if keys else default_key_file()
         if self.key_file:
             read_keys(Path(self.key_file))
+        _import_ahead(has_keys=bool(self.key_file))
 
     def deadline(self, timeout_ns: int | None = None) -> int | None:
         """The monotonic deadline of a call that begins now; None if the timeout is the cluster's, which is not known yet."""
@@ -55,6 +58,16 @@ class UrlOptions:
     def failure(self, cause: Exception) -> ClusterUnavailable:
         """The error of a call whose connection could not be opened."""
         return ClusterUnavailable(f"cannot connect to {self.url} ({cause!r}); the operation was not sent", may_have_happened=False)
+
+
+def _import_ahead(has_keys: bool) -> None:
+    """Import what the threads will need. A child that is forked while one of them imports inherits the module's lock, and hangs."""
+    import_module("encodings.idna")
+    if has_keys:
+        with suppress(ImportError):  # the first call reports it
+            import_module("stretto.security.channels")
+            import_module("cryptography.exceptions")
+            import_module("cryptography.hazmat.primitives.ciphers.aead")
 
 
 def time_left(deadline_ns: int | None) -> int | None:
@@ -109,6 +122,8 @@ class SeedThread(Thread, Generic[T]):
                 self._waiters.append(first)
                 try:
                     self._look_up((first.deadline_ns - monotonic_ns()) / 1e9)
+                except NetworkMissing as error:  # the members' names may resolve later
+                    self._fail(self._options.failure(error))
                 except StrettoError as error:
                     self._fail(error)
                 except Exception as error:  # such as a lack of descriptors or threads
