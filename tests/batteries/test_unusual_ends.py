@@ -498,7 +498,7 @@ def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch, thread
 def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(threads):
     renews, released = threading.Event(), threading.Event()
     grant = Grant(None, Origin(1, pid=0), 60, began=-60, renewal=())
-    grant.hedge_s = 3_600
+    grant.hedge_s = lambda: 3_600
     with pytest.raises(KeyError), keepalive.renewing(grant, lambda: renews.set() or not released.wait()):
         raise KeyError(renews.wait())
     released.set()

@@ -90,7 +90,7 @@ def renewing(grant: Grant, renew: Callable[[], bool]) -> Iterator[None]:
         ends.put(None)
         if has_raised and os.getpid() == grant.origin.pid and not sys.is_finalizing():  # else the thread is gone
             with suppress(Empty):
-                exited.get(timeout=grant.hedge_s)
+                exited.get(timeout=grant.hedge_s())
 
 
 @asynccontextmanager
@@ -131,7 +131,7 @@ async def renewing_async(grant: AsyncGrant, renew: Callable[[], Awaitable[bool]]
     except BaseException:
         grant.is_needed = False
         ends.set_result(None)
-        await asyncio.wait([task], timeout=grant.hedge_s)
+        await asyncio.wait([task], timeout=grant.hedge_s())
         raise
     finally:
         grant.is_needed = False

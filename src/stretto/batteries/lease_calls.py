@@ -31,8 +31,8 @@ _Outcome: TypeAlias = tuple[float, bool | Exception]
 
 RETRY_S = 0.1
 """The pause after an attempt that has failed, in seconds."""
-_HEDGE_SHARE, _MIN_HEDGE_S, _MAX_HEDGE_S = 0.1, 0.05, 2.0
-"""Another attempt starts after this share of the lease, within these bounds."""
+_HEDGE_SHARE, _MIN_HEDGE_S, _MAX_HEDGE_S = 0.1, 0.25, 2.0
+"""Another attempt starts after this share of the remaining lease, within these bounds. So a run of bad luck needs many attempts."""
 _MIN_TIMEOUT_S, _MAX_TIMEOUT_S = 2.0, 30.0
 """An attempt waits for the rest of the lease, within these bounds. After the lease, it has the client's timeout."""
 
@@ -75,7 +75,7 @@ class _Reply(NamedTuple):
 class _Attempts:
     """Decides when the attempts of one call start, and when the call ends. There is always a first attempt."""
 
-    def __init__(self, hedge_s: float, may_retry: Callable[[], bool]) -> None:
+    def __init__(self, hedge_s: Callable[[], float], may_retry: Callable[[], bool]) -> None:
         self._hedge_s = hedge_s
         self._may_retry = may_retry
         self._due_s = -inf
@@ -86,7 +86,7 @@ class _Attempts:
         """Whether the caller must start an attempt now. Raises the attempts' error once all have failed and no more may start."""
         is_due = not self.wait_s()
         if is_due:
-            self._due_s = monotonic() + self._hedge_s
+            self._due_s = monotonic() + self._hedge_s()
         if (self._outstanding or self._error) and not self._may_retry():
             if self._error and not self._outstanding:
                 raise self._error
@@ -110,7 +110,7 @@ class _Attempts:
             raise outcome
         if outcome.may_have_happened or not is_in_doubt:
             self._error = outcome
-        self._due_s = monotonic() + min(RETRY_S, self._hedge_s)
+        self._due_s = monotonic() + RETRY_S
         return None
 
 
@@ -120,7 +120,6 @@ class _Grant(Generic[C]):
     def __init__(self, cluster: C, origin: Origin, seconds: float, began: float, renewal: Call) -> None:
         self.origin = origin
         self.seconds = seconds
-        self.hedge_s = min(max(_HEDGE_SHARE * reliable_s(seconds), _MIN_HEDGE_S), _MAX_HEDGE_S)
         self.until = began + reliable_s(seconds)
         """Until when the holder may count on the lease; 0 if it is known to be gone."""
         self.is_needed = True
@@ -140,6 +139,10 @@ class _Grant(Generic[C]):
     def is_half_used(self) -> bool:
         """Whether too little is left to start a block: a few failed attempts would lose the lease."""
         return self.used_s > self.left_s
+
+    def hedge_s(self) -> float:
+        """How long to wait for an outstanding attempt."""
+        return min(max(_HEDGE_SHARE * self.left_s, _MIN_HEDGE_S), _MAX_HEDGE_S)
 
     def _check_origin(self) -> None:
         """A re-created cluster issues the same tokens and job numbers again, so a call about the old lease would end another client's."""
