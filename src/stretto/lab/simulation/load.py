@@ -51,6 +51,7 @@ class ClosedLoop:
         self._callers = [(process, clients[process % len(clients)]) for process in range(sessions)]
         self._workload = workload
         self._think_ns = think_ns
+        self._are_lone_callers = sessions <= len(clients) and think_ns > 0  # as blocking callers, which use a client's normal case
         self._queries = queries
         self._random = random
         self._observer = observer
@@ -101,7 +102,11 @@ class ClosedLoop:
         if self._observer is not None:
             self._observer.called(operation)
         reads = self._queries > 0 and self._random.random() < self._queries
-        machine.node.call(content, partial(self._returned, machine, operation), reads=reads)
+        done = partial(self._returned, machine, operation)
+        if self._are_lone_callers and hasattr(machine.node, "call_now"):
+            machine.node.call_now(content, done, None, 0, reads)
+        else:
+            machine.node.call(content, done, reads=reads)
 
     def _sent(self, request: Any, calls: Sequence[partial[None]]) -> None:
         assert self._observer is not None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import countOf
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -56,6 +56,22 @@ class SentQuery(msgspec.Struct, eq=False):
         if self.answers and waited_ns >= _SLOWEST_REPLICA * (self.replied_ns - self.sent_ns):
             return False
         return waited_ns < MAX_WAIT_NS and all(waited_ns < call.deadline_ns - now_ns for call in self.calls)
+
+
+class QueryState(NamedTuple):
+    """The values with which a client's normal case makes the next queries. `_lone_calls.c` reads them in this order."""
+
+    cluster_tag: int
+    number: int
+    """That of the last query."""
+    since_operation: int
+    max_in_a_row: int
+    resumes_ns: int
+    min_timeout_ns: int
+    """With the three before it, this decides whether a call may be a query; see `QueryCalls.take`."""
+    set_timer: Callable[[], None]
+    """Called before the first query. The timer closes the normal case before a query is late."""
+    on_answered: OnAnswered | None
 
 
 class QueryCalls:
@@ -136,10 +152,13 @@ class QueryCalls:
             self._number += 1
             query = Query(self._number, tuple([call.operation for call in calls]), self.life)
             if not self._sent:
-                self._port.set_timer("late queries", self._query_timeout_ns)
+                self._set_timer()
             now_ns = self._port.now_ns
             self._sent[query.number] = SentQuery(query, calls, now_ns, now_ns + self._query_timeout_ns)
             self._fanout.send(query)
+
+    def _set_timer(self) -> None:
+        self._port.set_timer("late queries", self._query_timeout_ns)
 
     def _next(self) -> list[Call]:
         """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
@@ -231,6 +250,31 @@ class QueryCalls:
             self._fail(late)
         if self._sent:
             self._port.set_timer("late queries", min(sent.late_ns for sent in self._sent.values()) - now_ns)
+
+    # For a client's normal case
+
+    def state(self) -> QueryState:
+        """The values for the next queries. None may be outstanding."""
+        rule = self._since_operation, IN_A_ROW, self._resumes_ns, 2 * self._query_timeout_ns
+        return QueryState(self.life, self._number, *rule, self._set_timer, self.on_answered)
+
+    def resume(self, since_operation: int, completed: int, last_results: Sequence[bytes] | None) -> None:
+        """Continue after the queries that the normal case has completed since `state`."""
+        self._since_operation = since_operation
+        if last_results is not None:
+            self._number += completed
+            self.completed += completed
+            self._failures, self._result_bytes = 0, len(last_results[0])
+
+    def adopt(self, query: Query, call: Call, replies: dict[Address, QueryReply], replied_ns: int) -> None:
+        """Record the outstanding query of the normal case, which has set the timer. Its last reply came at `replied_ns`."""
+        self._number = query.number
+        self._sent[query.number] = sent = SentQuery(query, [call], call.begun_ns, call.begun_ns + self._query_timeout_ns)
+        for source, reply in replies.items():
+            self.on_reply(source, reply)
+        sent.replied_ns = replied_ns
+
+    # Introspection
 
     @property
     def outstanding(self) -> int:

@@ -64,8 +64,11 @@ from stretto.replication.quorums import Quorums
 from stretto.replication.rsm.sessions import cluster_tag_in, session_from_results, share_cluster_tag
 
 _NONCE_BITS = 63
-_ENTROPY_BITS = 32
+ENTROPY_BITS = 32
 _NEVER = 1 << 63
+
+LATE_REPLY, LATE_QUERY_REPLY = "answer to a finished request", "answer to a finished query"
+"""Keys of the metric `ignored_messages`."""
 
 _EXPIRY_NS_PER_CALL = 100_000
 """The time between two searches for expired calls, for each waiting call. So searching takes a small share of the CPU time."""
@@ -223,7 +226,7 @@ class SessionClient(ABC):
             while self._waiting.count and self._idle and (calls := self._waiting.take(self._sent.values(), now_ns, wait_ns)):
                 session, number = self._idle.pop()
                 operations = (calls[0].operation,) if len(calls) == 1 else tuple([call.operation for call in calls])
-                request = Request(self._address, session, number + 1, time_ns, self._random_bits(_ENTROPY_BITS), operations)
+                request = Request(self._address, session, number + 1, time_ns, self._random_bits(ENTROPY_BITS), operations)
                 if self.on_sent is not None:
                     self.on_sent(request, [call.done for call in calls])
                 self._sent[session] = sent = self._pacing.begin(request, calls)
@@ -274,7 +277,7 @@ class SessionClient(ABC):
     def on_other_answer(self, message: Any) -> None:
         """Handle a reply to no outstanding request. If it announces a view, retransmit the requests that its leader has not replied."""
         if message.session != ANNOUNCEMENT:
-            return self.ignore("answer to a finished request")
+            return self.ignore(LATE_REPLY)
         for sent in self._sent.values():
             if sent.tally is None or sent.tally.view < message.view or not sent.tally.has_reply_from(message.view % self.n):
                 self.transmit(sent)
@@ -390,7 +393,7 @@ class SessionClient(ABC):
         if type(message) is NewEpoch and source < self.n and self.followed.is_newer(message.membership, self.life):
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.is_n_right(message.life or self.life):
-            return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
+            return None if self._queries.on_reply(source, message) else self.ignore(LATE_QUERY_REPLY)
         if type(message) is TimeReply and source < self.n:
             self._fanout.on_reply(source, message)
             self._overload.on_reply(message, self.port.now_ns)
@@ -409,7 +412,7 @@ class SessionClient(ABC):
             return self.ignore("not for a client")
         sent = self.find(message.session, message.number)
         if sent is None:
-            return self.ignore("answer to a finished request")
+            return self.ignore(LATE_REPLY)
         sent.answered = True
         sent.other_cluster |= 1 << source
         if sent.other_cluster.bit_count() > self.n // 2:
