@@ -56,10 +56,10 @@ def test_clusters_and_plain_simulations_need_neither(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 def test_the_demo_needs_none_of_them(tmp_path):
-    """After a plain install, it leaves out the comparison."""
+    """After a plain install, it shows all three parts."""
     ((status, output, errors),) = without((NUMPY, MATPLOTLIB), tmp_path, "demo --seconds 3 --sessions 4").values()
     assert status == 0, errors
-    assert "without the comparison of all protocols: this needs numpy: pip install 'stretto[lab]'" in errors
+    assert output.index("Mostly-Ordered Multicast") < output.index("Speculative Paxos") < output.index("A killed leader")
     assert "Every reply was correct" in output
 
 

@@ -40,7 +40,7 @@ _COMMANDS = {
 }
 """The commands for developers and operators, with their summaries."""
 _LABORATORY = {
-    "demo": "Kill one of three replicas under load; then compare protocols and multicast designs.",
+    "demo": "Show what ordered multicast is worth beside Paxos; then kill a leader under load.",
     "bench": "Measure throughput and latency of real processes.",
     "calibrate": "Measure the runtime's costs on this machine, for simulations.",
     "compare": "Compare results of bench with each other.",

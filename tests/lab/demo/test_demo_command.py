@@ -20,7 +20,8 @@ from stretto.cli.main import run
 from stretto.core.config import ClusterConfig
 from stretto.lab.bench.plan import Plan
 from stretto.lab.bench.protocols import measure_protocols
-from stretto.lab.demo.display import print_comparison, print_designs
+from stretto.lab.demo import across_network
+from stretto.lab.demo.display import print_comparison, print_designs, print_latency, print_order
 from stretto.lab.demo.load import Phase
 from stretto.runtime.local.cluster import ClusterFailure
 
@@ -73,9 +74,11 @@ def test_demo_ends_with_a_comparison_of_protocols_and_designs(
 ) -> None:
     monkeypatch.setattr("stretto.catalog.protocol_names", lambda: ("speculative", "unreplicated"))
     monkeypatch.setattr("stretto.lab.cli.demo._COMPARED_SECONDS", 0.3)
+    monkeypatch.setenv("PATH", "")  # without ip, the first part is simulated
     picture = tmp_path / "protocols.svg"
     assert run(["demo", "--seconds", "1.5", "--sessions", "4", "--plot", str(picture), "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
+    assert "not installed" in result["across_network"]["why_simulated"]
     speculative, unreplicated = result["comparison"]
     assert (speculative["protocol"], speculative["replicas"]) == ("speculative", 3)
     assert (unreplicated["protocol"], unreplicated["replicas"]) == ("unreplicated", 1)
@@ -88,6 +91,22 @@ def test_demo_ends_with_a_comparison_of_protocols_and_designs(
     assert plain["overtaken"] > aware["overtaken"] > prioritised["overtaken"] > serialised["overtaken"] == 0
     speed_ups = [row["speculative"]["throughput_ops_s"] / row["multipaxos"]["throughput_ops_s"] for row in designs]
     assert speed_ups[0] < 1 < 2.5 < speed_ups[-1]
+
+
+@pytest.mark.thorough
+def test_demo_without_namespaces_simulates_and_says_so(monkeypatch, capsys):
+    monkeypatch.setenv("PATH", "")
+    comparison = across_network.run(lambda what, done: None)
+    plain, aware, serialised = (comparison.row("stretto", design) for design in across_network.DESIGNS)
+    assert plain["reordered_share"] > 0.05 > aware["reordered_share"] >= serialised["reordered_share"] == 0
+    assert plain["fast_path_share"] < 0.9 < serialised["fast_path_share"]
+    assert serialised["latency_us"]["p50"] == pytest.approx(2_000, rel=0.1)
+    assert comparison.row(across_network.PAXOS, "serialised")["latency_us"]["p50"] > 3_000
+    print_order(comparison)
+    print_latency(comparison)
+    text = " ".join(capsys.readouterr().out.split())
+    assert text.count("(simulated)") == 2
+    assert "ip is not installed" in text
 
 
 def test_the_table_of_designs_is_labelled_as_simulated(capsys: pytest.CaptureFixture[str]) -> None:
@@ -138,7 +157,7 @@ def test_a_picture_that_cannot_be_drawn_is_refused_at_once(
 def test_interrupted_demo_stops_its_processes(
     tmp_path: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
-    demo = start_python("-m", "stretto", "demo", "--seconds", "600", env=os.environ | {"TMPDIR": str(tmp_path)})
+    demo = start_python("-m", "stretto", "demo", "--no-comparison", "--seconds", "600", env=os.environ | {"TMPDIR": str(tmp_path)})
     assert demo.stderr is not None
     lines = [demo.stderr.readline() for _ in range(2)]  # the second one is of the load
     assert "ops/s" in lines[1]

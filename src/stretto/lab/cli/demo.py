@@ -1,8 +1,9 @@
-"""`stretto demo`: three replica processes under load; one is killed and restarted; then protocols and multicast designs are compared."""
+"""`stretto demo`: the order that each design of multicast gives, latency beside Paxos, and a killed leader."""
 
 from __future__ import annotations
 
 import sys
+from dataclasses import asdict
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Literal
@@ -29,7 +30,7 @@ _COMPARED_SECONDS, _COMPARED_WARM_UP_S = 1.0, 0.3
 @click.option("--sessions", default=32, show_default=True, type=click.IntRange(min=1), help="How many calls are outstanding at any time.")
 @click.option("--kill", type=click.Choice(["leader", "follower"]), default="leader", show_default=True, help="Which replica is killed.")
 @multicast_option
-@click.option("--comparison/--no-comparison", default=True, help="Compare protocols and designs in the end.  [default: comparison]")
+@click.option("--comparison/--no-comparison", default=True, help="Also compare all protocols on loopback; or only kill a replica.")
 @click.option("--redis", is_flag=True, help="Instead, serve Redis clients until Ctrl-C, and start replicas again that you kill.")
 @plot_option("the comparison of protocols")
 @json_option
@@ -45,14 +46,19 @@ def command(
     plot: Path | None,
     as_json: bool,
 ) -> int:
-    """Run three replicas on this machine under load. One is killed, the service continues, and the killed replica is restarted.
+    """Show what ordered multicast is worth, then kill a leader under load.
 
-    The replicas are processes that replicate a key-value store over UDP multicast on the loopback interface. Every session counts, and
-    checks each reply. For comparison, a replica is also frozen, which the others detect only by their timeouts. Then every protocol is
-    measured for a second on this machine, as by stretto bench, with an operation that does nothing. Last, a simulation shows how many
-    messages each design of multicast reorders, and how fast Speculative Paxos is with it. All processes that were started are stopped. Exit
-    status 1 if a reply was wrong, if the service did not continue, if the killed replica did not come back, or if a protocol could not be
-    measured.
+    First the default protocol and Paxos run across emulated switches, as in stretto bench --workers --network, with three designs of
+    multicast. A machine that cannot create network namespaces simulates this part.
+
+    Then a key-value store runs on loopback, as the options say. Every session counts, and checks each reply. One replica is killed and
+    restarted, and one is frozen, which the others detect only by their timeouts.
+
+    With --comparison, --plot or --json, every protocol is then measured for a second on loopback, and the designs are simulated with other
+    traffic. This needs stretto[lab].
+
+    All started processes are stopped. Exit status 1 if a reply was wrong, the service did not continue, the killed replica did not come
+    back, or a protocol could not be measured.
     """
     if redis:
         _serve_redis(replicas, protocol, multicast)
@@ -64,24 +70,25 @@ def command(
 
     if plot is not None and not comparison:
         raise ConfigurationError("draws the comparison; leave --no-comparison out", key="--plot")
-    if comparison:
-        comparison = _can_compare(is_wanted=plot is not None)  # before anything is started
+    is_wanted = plot is not None or click.get_current_context().get_parameter_source("comparison") is ParameterSource.COMMANDLINE
+    compares_all = comparison and (is_wanted or as_json) and _can_compare(is_wanted=is_wanted)  # before anything is started
     sequencers = catalog.protocol(protocol).usual_sequencers
     config = loopback_config(replicas, protocol, KEY_VALUE_STORE, sequencers=sequencers, multicast=multicast)
     catalog.check(config)
+    across_network = _compare_across_network(quiet=as_json) if comparison else None
     network = f"multicast to {config.multicast.group}" if config.multicast is not None else "no multicast"
     echo(f"starting {replicas} replica processes of a key-value store: {protocol}, {network}, on loopback", err=True)
     with ended_by_signals():
         outcome = crash.run(config, sessions, seconds, kill)
     if not as_json:
-        print_phases(f"{protocol}, {replicas} replicas, {sessions} sessions", outcome.phases)
+        print_phases(f"A killed {kill}: {protocol}, {replicas} replicas, {sessions} sessions", outcome.phases)
         echo(outcome.conclusion())
-    rows = _measured(replicas, sessions, multicast) if comparison else []
+    rows = _measured(replicas, sessions, multicast) if compares_all else []
     if rows and not as_json:
         print_comparison(f"Measured on this machine: {sessions} sessions, an operation that does nothing", rows)
-    designs = _compare_designs(quiet=as_json) if comparison else []
+    designs = _compare_designs(quiet=as_json) if compares_all else []
     if as_json:
-        compared = {"comparison": rows, "simulated_designs": designs}
+        compared = {"across_network": across_network, "comparison": rows, "simulated_designs": designs}
         print_json({"protocol": protocol, "replicas": replicas, "sessions": sessions, **outcome.report(), **compared})
     if plot is not None:
         from stretto.lab.bench.plots import plot_protocols
@@ -90,13 +97,27 @@ def command(
     return 0 if outcome.ok and not any("error" in row for row in rows) else 1
 
 
+def _compare_across_network(*, quiet: bool) -> dict[str, Any]:
+    """Compare Stretto with Paxos under each design of multicast. Returns the figures, and prints them unless `quiet`."""
+    from stretto.lab.demo import across_network
+    from stretto.lab.demo.display import print_latency, print_order
+
+    echo("comparing Stretto with Paxos across a network; this takes about 20 s", err=True)
+    with ended_by_signals(), progress_line() as progress:
+        comparison = across_network.run(progress)
+    if not quiet:
+        print_order(comparison)
+        print_latency(comparison)
+        echo("", err=True)
+    return asdict(comparison)
+
+
 def _can_compare(*, is_wanted: bool) -> bool:
     """Whether the packages for the comparison are there. If not, say what to install, and raise ModuleNotFoundError if it `is_wanted`."""
-    context = click.get_current_context()
     try:
         import_module("stretto.lab.bench.protocols")
     except ModuleNotFoundError as error:
-        if is_wanted or context.get_parameter_source("comparison") is ParameterSource.COMMANDLINE or (line := remedy(error)) is None:
+        if is_wanted or (line := remedy(error)) is None:
             raise
         echo(f"without the comparison of all protocols: {line}", err=True)
         return False

@@ -1,4 +1,6 @@
-"""The demonstration of `stretto demo`: replicas under load; one of them is killed and restarted.
+"""The parts of `stretto demo`.
 
-`crash`: the events and their results. `load`: the callers, which check each reply. `display`: the output during the run and at its end.
+across_network, simulated    order and latency under each design of multicast; the same in virtual time
+crash, load                  a replica is killed and restarted; the callers, which check each reply
+display, redis               the output; `--redis`
 """

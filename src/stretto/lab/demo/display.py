@@ -1,4 +1,4 @@
-"""The demonstration's output: a live picture on a terminal, a line for each phase elsewhere, and tables at the end."""
+"""The demonstration's output: a live picture on a terminal, a line for each phase elsewhere, and a table for each part."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from rich.table import Table
 from rich.text import Text
 
 from stretto.cli.console import Console
+from stretto.lab.demo.across_network import DELAY_MS, DESIGNS, PAXOS, RATE, STRETTO, Comparison
 from stretto.lab.demo.load import Load, Phase
 
 _BARS = " ▁▂▃▄▅▆▇█"
 _BAR_WIDTH = 12
 _UPDATES_PER_LINE = 20
 """Without a terminal, a long phase gets another line after this many updates."""
+_PATHS = {"plain": "shortest paths", "topology_aware": "paths of equal length", "serialised": "all through one switch"}
 _SPEED = ("throughput_ops_s", "p50_us", "p99_us")
 _METRICS = ("view", "leader", "committed", "reconciliations", "datagrams_received")
 
@@ -68,6 +70,42 @@ class Display:
         return Group(Text(self._headline(), "bold"), Text(_spark(self._throughputs[-60:]), "green"), table)
 
 
+def print_order(comparison: Comparison) -> None:
+    """On standard output, the conditions of the comparison, and the order that each design of multicast gives."""
+    console = Console()
+    console.print(
+        f"\nThree replicas and eight clients on the paper's twelve switches,\n{DELAY_MS:g} ms across, at about {RATE} calls a second."
+    )
+    if comparison.why_simulated is None:
+        console.print("The processes are real, and the links are emulated.")
+    else:
+        console.print(f"This is simulated, without CPU time. Reason: {comparison.why_simulated}")
+    table = _table("multicast", "reordered", "calls on the fast path")
+    for design in DESIGNS:
+        row = comparison.row(STRETTO, design)
+        shares = (_number(row[name], ".1%") for name in ("reordered_share", "fast_path_share"))
+        table.add_row(f"{design.replace('_', '-')}: {_PATHS[design]}", *shares)
+    _print(f"Mostly-Ordered Multicast: the network orders the requests{_if_simulated(comparison)}", table)
+
+
+def print_latency(comparison: Comparison) -> None:
+    """On standard output, the latency of Stretto under each design, beside that of Paxos."""
+    latencies = {f"Stretto, {design.replace('_', '-')}": comparison.row(STRETTO, design)["latency_us"] for design in DESIGNS}
+    latencies["Paxos"] = paxos = comparison.row(PAXOS, DESIGNS[-1])["latency_us"]
+    highest = max(latency["p50"] or 1 for latency in latencies.values())
+    table = _table("system", "", "p50 us", "of Paxos", "p99 us")
+    for name, latency in latencies.items():
+        median = latency["p50"]
+        bar = Bar(highest, 0, median or 0, width=2 * _BAR_WIDTH, color="yellow" if latency is paxos else "green")
+        ratio = median / paxos["p50"] if median and paxos["p50"] else None
+        table.add_row(name, bar, _number(median), _number(ratio, ".2f"), _number(latency["p99"]))
+    _print(f"Speculative Paxos: one round trip instead of two{_if_simulated(comparison)}", table)
+
+
+def _if_simulated(comparison: Comparison) -> str:
+    return "" if comparison.why_simulated is None else " (simulated)"
+
+
 def print_phases(title: str, phases: list[Phase]) -> None:
     """The figures of all phases, on standard output."""
     table = _table("phase", "ops/s", "p50 us", "p99 us", "longest gap ms")
@@ -117,8 +155,8 @@ def _print(title: str, table: Table) -> None:
     Console().print(table)
 
 
-def _number(value: float | None) -> str:
-    return "-" if value is None else f"{value:,.0f}"
+def _number(value: float | None, form: str = ",.0f") -> str:
+    return "-" if value is None else format(value, form)
 
 
 def _in_words(replica: dict[str, Any]) -> str:
