@@ -13,7 +13,7 @@ import msgspec
 from stretto.core.state_machine import encode
 from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
 
-SCALARS = frozenset((bool, int, str, bytes, float, type(None)))
+SCALARS: frozenset[type] = frozenset((bool, int, str, bytes, float, type(None)))
 _NATIVE = (bytes, bytearray, memoryview, datetime)
 _encode_as_is = msgspec.msgpack.Encoder().encode
 _encode_value = msgspec.msgpack.Encoder(order="deterministic", enc_hook=enc_hook).encode
