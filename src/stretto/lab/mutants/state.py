@@ -14,6 +14,7 @@ _TRANSFER = "stretto.replication.recovery.state_transfer"
 _SMALL = ("--set", "limits.checkpoint_operations=7")
 _CHUNKS = ("--set", "limits.max_transfer_bytes=200", "--set", "settle_ns=5000000000")
 _ORDERS = ("--service", "stretto.lab.models.orders:Orders", "--set", "keys=5", "--set", "think_ns=50000000", "--set", "fault_ns=1000000000")
+_LINES = ("--service", "stretto.lab.models.lines:Lines", *_ORDERS[2:])
 
 MUTANTS = (
     Mutant(
@@ -151,6 +152,22 @@ MUTANTS = (
         "            target.take(source)\n",
         "",
         operators("roll_out", *_ORDERS),
+    ),
+    Mutant(
+        "activation-keeps-sorted-bytes",
+        "An upgrade that changes ordered_dicts encodes the values with dicts again",
+        "stretto.services.migration",
+        "stored.is_ordered != wanted.is_ordered",
+        "False",
+        operators("roll_out", *_LINES),
+    ),
+    Mutant(
+        "checkpoint-sorts-dicts",
+        "A service with ordered_dicts keeps their order when it loads a checkpoint",
+        "stretto.services.values.mutable",
+        "encode_ordered if self.is_ordered else encode_value",
+        "encode_value",
+        operators("roll_out,restart", *_LINES, *_SMALL),
     ),
     Mutant(
         "checkpoint-keeps-old-class",
