@@ -201,7 +201,7 @@ def test_a_call_leaves_in_an_idle_session_though_another_is_being_opened(reads: 
 
 @pytest.mark.parametrize(("order", "leader_only", "kind"), [(0, False, Query), (7, False, Request), (0, True, Query)])
 def test_which_reads_need_a_log_entry(order: int, leader_only: bool, kind: type[Message]) -> None:
-    """One in order has to see what those before it have done. While clients send to the leader alone, followers lag: no query completes."""
+    """One in order has to see what those before it have done. On the slow path, matched replies complete a query."""
     caller = with_session("adaptive")
     request = caller.call()
     caller.hear(0, AdaptiveReply(0, 1, b"", request.session, request.number, (b"",), COMMITTED, leader_only))
