@@ -196,7 +196,7 @@ def _raise_cluster_version(machine: Machine, cluster_version: int) -> None:
     if _may_raise(machine):
         replica = machine.node
         replica.versions.raise_cluster_version(cluster_version, range(replica.group.n))
-        replica.advance()
+        replica.on_timer("versions")  # the requested view starts at the end of a call of the host
 
 
 class RollOut(MachineFault):
