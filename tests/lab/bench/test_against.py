@@ -72,6 +72,7 @@ def compare(capsys: pytest.CaptureFixture[str], *arguments: str) -> dict[str, An
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "nopaxos"], "nopaxos"))
+@pytest.mark.release
 def test_nodes_in_one_process(capsys: pytest.CaptureFixture[str], protocol: str) -> None:
     printed = compare(capsys, "--turns", "--pairs", "1", "--protocol", protocol, "--sessions", "7", "--operation", "kv")
     assert (printed["pairs"], printed["protocol"], printed["sessions"], printed["turns"]) == (1, protocol, 7, True)
@@ -85,6 +86,7 @@ def test_nodes_in_one_process(capsys: pytest.CaptureFixture[str], protocol: str)
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_parts_sum_to_less_than_the_loop_iteration(capsys: pytest.CaptureFixture[str]) -> None:
     figures = compare(capsys, "--turns", "--parts", "--pairs", "1", "--sessions", "7")["figures"]
     for role in ("replica", "client"):
@@ -94,6 +96,7 @@ def test_parts_sum_to_less_than_the_loop_iteration(capsys: pytest.CaptureFixture
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_clusters_get_the_options(capsys: pytest.CaptureFixture[str]) -> None:
     printed = compare(capsys, "--pairs", "1", "--seconds", "0.5", "--warm-up", "0.1", "--sessions", "4", "--one-request-per-datagram")
     figures = printed["figures"]
@@ -104,6 +107,7 @@ def test_clusters_get_the_options(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_each_order_has_its_own_clusters(capsys: pytest.CaptureFixture[str]) -> None:
     short = ["--pairs", "1", "--seconds", "0.5", "--warm-up", "0.1", "--sessions", "1"]
     assert run(["bench", "--order", "deadline", "--against-order", "arrival", *short, "--json"]) == 0
@@ -114,6 +118,7 @@ def test_each_order_has_its_own_clusters(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_in_process_comparison_of_two_orders(capsys: pytest.CaptureFixture[str]) -> None:
     """With the order of arrival, nothing is held."""
     arguments = ["--order", "deadline", "--against-order", "arrival", "--turns", "--pairs", "1", "--sessions", "1"]
@@ -123,6 +128,7 @@ def test_in_process_comparison_of_two_orders(capsys: pytest.CaptureFixture[str])
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_comparison_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "--against", str(HERE), "--turns", "--pairs", "1", "--protocol", "unreplicated"]) == 0
     output = capsys.readouterr().out
@@ -131,6 +137,7 @@ def test_comparison_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_tree_that_cannot_be_measured_is_named_in_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     package = checkout(tmp_path)
     for arguments, complaint in ((["--turns"], "No module named"), (["--seconds", "0.1"], "not today")):
@@ -196,6 +203,7 @@ def test_wrong_use(arguments: list[str], complaint: str, capsys: pytest.CaptureF
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("arguments", [["--turns", "--pairs", "10000"], ["--seconds", "600"]])
+@pytest.mark.release
 def test_interrupt_stops_all_processes(tmp_path: Path, arguments: list[str], start_python: Callable[..., subprocess.Popen[str]]) -> None:
     command = ["-m", "stretto", "bench", "--against", str(HERE), *arguments]
     process = start_python(*command, env=os.environ | {"TMPDIR": str(tmp_path)})

@@ -12,6 +12,7 @@ SHORT = ("--seconds", "1", "--warm-up", "0.1", "--sessions", "8")
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_same_cluster_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.bench.degradations.SESSIONS", 40)
     assert run(["bench", *SHORT, "--durability", "disk", "--degrade", "overload,cpu_quota,slow_disks", "--json"]) == 0
@@ -43,6 +44,7 @@ def test_same_cluster_is_measured_under_each_degradation(capsys: pytest.CaptureF
         (("--degrade", "overload", "--kill", "leader"), "--kill: does not apply to a comparison of degradations"),
     ],
 )
+@pytest.mark.release
 def test_unsupported_degradation_is_refused_in_one_line(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], message: str
 ) -> None:

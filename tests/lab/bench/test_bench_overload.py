@@ -94,6 +94,7 @@ def test_a_failed_part_does_not_lose_the_others(capsys, monkeypatch):
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_real_clusters_are_measured_shown_and_drawn(capsys, monkeypatch, tmp_path):
     small = experiments.Settings(seconds=0.5, capacity_s=0.05, spike_s=0.05)
     monkeypatch.setattr(overload, "_settings", lambda options: small)

@@ -11,6 +11,7 @@ from stretto.cli.main import run
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("workload", "calls"), [("locks", 2), ("queues", 3)])
+@pytest.mark.release
 def test_the_command_measures_ready_made_services(workload: str, calls: int, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--protocol", "unreplicated", "--seconds", "0.4", "--warm-up", "0.1", "--sessions", "8"]
     assert run(["bench", "--workload", workload, *options, "--json"]) == 0

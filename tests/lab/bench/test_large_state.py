@@ -15,6 +15,7 @@ SHORT = ("--seconds", "1", "--warm-up", "0.1", "--rate", "100")
 
 @pytest.mark.thorough
 @pytest.mark.own_python  # a fork has memory of the tests, and would use that first
+@pytest.mark.release
 def test_costs_of_a_large_state_are_measured(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """Of 20 MB: so much more memory have the replicas, with values of which none fits a request."""
     plot = tmp_path / "plot.png"

@@ -12,6 +12,7 @@ SETTINGS = [Setting("testbed", design, load=0.2, senders=2, receivers=3, message
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_local_workers_and_dask_agree() -> None:
     distributed = pytest.importorskip("distributed")
     alone = [outcome for outcome, _ in sweep(SETTINGS, 1)]

@@ -16,6 +16,7 @@ pytestmark = [
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_key_takes_at_most_three_times_the_memory_of_redis(capsys: pytest.CaptureFixture[str]) -> None:
     assert (
         run(

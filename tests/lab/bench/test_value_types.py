@@ -8,6 +8,7 @@ from stretto.cli.main import run
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_checkout_compared_with_itself_stores_identical_bytes(capsys, monkeypatch):
     monkeypatch.setattr("stretto.lab.bench.activation.RECORDS", 100)
     assert run(["bench", "--values", "--pairs", "1", "--against", str(Path(__file__).parents[3])]) == 0

@@ -29,6 +29,7 @@ def test_an_error_of_the_work_is_raised(workers: int) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_dask_cluster_gives_the_same_results() -> None:
     distributed = pytest.importorskip("distributed")
     where = {"protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": "127.0.0.1:0"}

@@ -36,6 +36,7 @@ def measure(site, name, servers, calls=("put",)):
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_every_system_is_measured_or_skipped_with_a_reason(temporary, capsys):
     assert run(["bench", "--workers", "2", "--durability", "disk", "--calls", "put,get", *SHORT, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
@@ -47,6 +48,7 @@ def test_every_system_is_measured_or_skipped_with_a_reason(temporary, capsys):
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_threads_tasks_and_futures_are_shown(temporary, capsys):
     assert run(["bench", "--workers", "2:threads,1:tasks,5:futures", "--systems", "stretto,echo", "--calls", "put,get", *SHORT]) == 0
     shown = capsys.readouterr().out
@@ -56,6 +58,7 @@ def test_threads_tasks_and_futures_are_shown(temporary, capsys):
 
 @pytest.mark.thorough
 @pytest.mark.own_python
+@pytest.mark.release
 def test_another_checkout_runs_its_own_clients_and_replicas(temporary, tmp_path, capsys):
     package, commands = tmp_path / "other/src/stretto", tmp_path / "commands"
     shutil.copytree(own_side().source / "stretto", package)
@@ -68,6 +71,7 @@ def test_another_checkout_runs_its_own_clients_and_replicas(temporary, tmp_path,
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_writes_reach_the_leader_of_etcd(temporary):
     needs("etcd")
     with ExitStack() as stack:
@@ -79,6 +83,7 @@ def test_writes_reach_the_leader_of_etcd(temporary):
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_failed_write_ends_the_benchmark(temporary):
     needs("redis")
     with ExitStack() as stack:
@@ -91,6 +96,7 @@ def test_a_failed_write_ends_the_benchmark(temporary):
 @pytest.mark.thorough
 @pytest.mark.own_python
 @pytest.mark.parametrize("moment", [b"\0replica\0", b"writer.py"], ids=["starting", "writing"])
+@pytest.mark.release
 def test_ctrl_c_stops_all_processes(temporary, moment):
     def has_come():
         with suppress(OSError):

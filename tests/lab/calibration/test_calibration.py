@@ -155,6 +155,7 @@ def test_simulated_machines_are_charged_the_costs_in_the_file(tmp_path: Path, ca
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_simulation_charges_for_shared_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     load = Load("unreplicated", 1)
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0, 1})
@@ -164,6 +165,7 @@ def test_simulation_charges_for_shared_cores(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_calibration_and_its_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(loads, "_QUICK_SHAPES", ((1, 1, False), (16, 2, True)))
     monkeypatch.setattr(validation, "_SHAPES", ((4, 1, False),))
@@ -184,6 +186,7 @@ def test_a_calibration_and_its_check(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_an_interrupt_leaves_nothing_behind(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     command = ["-m", "stretto", "calibrate", "--seconds", "600", "--out", str(tmp_path / "costs.json")]
     process = start_python(*command, env=os.environ | {"TMPDIR": str(tmp_path)})

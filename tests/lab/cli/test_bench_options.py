@@ -57,6 +57,7 @@ def table():
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_which_options_go_together(tmp_path, monkeypatch):
     """The file holds the output of `table`; regenerate it after an intended change."""
     monkeypatch.chdir(tmp_path)

@@ -118,6 +118,7 @@ def test_results_from_before_there_were_histograms_can_be_compared_but_not_drawn
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_plot(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     files = [write(tmp_path / "a.json", figures(), figures()), write(tmp_path / "b.json", figures())]
     assert run(["compare", *files, "--plot", str(tmp_path / "x.svg")]) == 0

@@ -35,6 +35,7 @@ def root() -> Iterator[None]:
         (["kill"], "Missing argument 'ELEMENT'"),
     ],
 )
+@pytest.mark.release
 def test_wrong_use_is_one_line(capsys: pytest.CaptureFixture[str], arguments: list[str], reason: str) -> None:
     assert run(["testbed", *arguments]) == 2
     error = capsys.readouterr().err
@@ -54,6 +55,7 @@ def test_missing_root_privileges_are_reported(
 @pytest.mark.thorough
 @pytest.mark.usefixtures("root")
 @pytest.mark.xdist_group("testbed")
+@pytest.mark.release
 def test_up_status_kill_revive_down(capsys: pytest.CaptureFixture[str]) -> None:
     def stretto(*arguments: str) -> tuple[int, str]:
         status = run(["testbed", *arguments, "--name", NAME])

@@ -27,6 +27,7 @@ from stretto.runtime.local.cluster import ClusterFailure
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_service_goes_on_after_a_kill(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["demo", "--seconds", "2", "--sessions", "4", "--no-comparison", "--json"]) == 0
     output = capsys.readouterr()
@@ -40,6 +41,7 @@ def test_service_goes_on_after_a_kill(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> None:
     """All that was started ends with it."""
     program = "import stretto.cli.redis as redis; redis.LISTEN = ('127.0.0.1', 0); from stretto.cli.main import main; main()"
@@ -69,6 +71,7 @@ def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> Non
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_demo_ends_with_a_comparison_of_protocols_and_designs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,6 +157,7 @@ def test_a_picture_that_cannot_be_drawn_is_refused_at_once(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.release
 def test_interrupted_demo_stops_its_processes(
     tmp_path: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:

@@ -83,6 +83,7 @@ def test_planting_fails_unless_the_old_text_occurs_exactly_once(source: str, cou
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_hunters_detect_sample_mutants(capsys: pytest.CaptureFixture[str]) -> None:
     names = [
         "undo-without-machine",
@@ -98,6 +99,7 @@ def test_hunters_detect_sample_mutants(capsys: pytest.CaptureFixture[str]) -> No
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_scenario_detects_a_performance_only_mutant(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--only", "deadlines-copy-taken-for-late", "--json"]) == 0
     (finding,) = json.loads(capsys.readouterr().out)["findings"]
@@ -107,6 +109,7 @@ def test_a_scenario_detects_a_performance_only_mutant(capsys: pytest.CaptureFixt
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("test", "kind"), [("test_queries.py", ""), ("test_nothing.py", "the hunter failed")])
+@pytest.mark.release
 def test_a_passing_or_missing_scenario_is_not_a_detection(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], test: str, kind: str
 ) -> None:
@@ -117,6 +120,7 @@ def test_a_passing_or_missing_scenario_is_not_a_detection(
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_broken_mutant_is_not_a_detection_even_with_long_output() -> None:
     old = "self.keeper.resumed_view = record.view"
     hunter = scenario("test_time_after_an_outage.py::test_a_restarted_leader_takes_the_time_over_in_a_new_view")
@@ -127,6 +131,7 @@ def test_a_broken_mutant_is_not_a_detection_even_with_long_output() -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_harmless_mutant_is_not_detected(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (HARMLESS,))
     assert run(["mutants", "--budget", "1", "--markdown"]) == 1
@@ -137,6 +142,7 @@ def test_a_harmless_mutant_is_not_detected(monkeypatch: pytest.MonkeyPatch, caps
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_failure_without_the_mutant_is_not_a_detection(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     impatient = replace(HARMLESS, hunter=swarm("--operations-per-run", "5", "--set", "settle_ns=1"))
     monkeypatch.setattr(mutants_command, "MUTANTS", (impatient,))
@@ -179,6 +185,7 @@ def test_mutants_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_ctrl_c_reports_partial_results(start_python: Callable[..., subprocess.Popen[str]]) -> None:
     names = ["merge-with-duplicates", "last-normal-view-from-the-log"]
     process = start_python("-m", "stretto", "mutants", *(word for name in names for word in ("--only", name)), "--json")

@@ -63,6 +63,7 @@ def test_the_changes_of_a_module() -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_every_change_has_a_name_of_its_own_and_fits() -> None:
     made = changes()
     assert len(made) > 2_000
@@ -175,6 +176,7 @@ def test_a_test_has_failed_if_it_waits_for_ever_and_not_if_it_is_slow(monkeypatc
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_sweep(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     tests, record = directory_with(tmp_path, ENTIRE_TEST), tmp_path / "record.jsonl"
     for helper in Path(__file__).parents[2].glob("*.py"):  # the sweep has to run with the project's own conftest.py
@@ -210,6 +212,7 @@ def test_a_sweep(tmp_path: Path, start_python: Callable[..., subprocess.Popen[st
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("content", ["def test_it():\n    assert False\n", "("])
+@pytest.mark.release
 def test_tests_that_fail_by_themselves(content: str, tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     process = start_python("-m", "stretto", "mutants", "--sweep", "--tests", str(directory_with(tmp_path, content)))
     out, errors = process.communicate()
@@ -220,6 +223,7 @@ def test_tests_that_fail_by_themselves(content: str, tmp_path: Path, start_pytho
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_sweep_without_tests_or_with_another_record(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--sweep", "--tests", str(tmp_path)]) == 2
     assert "needs the tests of a source tree" in capsys.readouterr().err
@@ -229,6 +233,7 @@ def test_a_sweep_without_tests_or_with_another_record(tmp_path: Path, capsys: py
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_ctrl_c_ends_a_sweep_with_partial_results(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     slow = ENTIRE_TEST + "    import time; time.sleep(2)\n"
     tests, record = directory_with(tmp_path, slow), tmp_path / "record.jsonl"

@@ -110,6 +110,7 @@ def test_serialised_messages_are_in_order_at_any_load_unless_hosts_add_jitter() 
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_overtaking_is_rate_times_the_difference_of_delays() -> None:
     """At load 0, a message overtakes one of another sender that was sent within the difference of the path delays."""
     topology = twelve_switches()

@@ -70,6 +70,7 @@ def compare(topology: Topology, rules: Rules, messages: Messages, conditions: Co
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("design", ALL, ids=lambda d: f"{d.name}-{d.merge}")
+@pytest.mark.release
 def test_equals_the_oracle(design: Design) -> None:
     dice = random.Random(11)
     dropped = 0
@@ -84,6 +85,7 @@ def test_equals_the_oracle(design: Design) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("design", all_if_thorough(ALL, ALL[0], ALL[-1]), ids=lambda d: f"{d.name}-{d.merge}")
+@pytest.mark.release
 def test_live_equals_all_at_once(design: Design) -> None:
     dice = random.Random(7)
     dropped = 0
@@ -133,6 +135,7 @@ def test_a_link_that_fails_loses_the_packets_on_it() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("design", [ALL[0], ALL[1], ALL[-1]], ids=lambda d: d.name)
+@pytest.mark.release
 def test_equals_the_oracle_with_failures_during_the_run(design: Design) -> None:
     dice = random.Random(5)
     failed = unmatched = 0
@@ -243,6 +246,7 @@ def mean_latency(at: Mapping[str, ArrayLike], messages: Messages, members: Seque
     ("design", "load", "buffer_bytes"),
     all_if_thorough([("plain", 0.5, 20_000), ("prioritised", 0.5, 20_000), ("plain", 0.8, 3_000)], ("plain", 0.8, 3_000)),
 )
+@pytest.mark.release
 def test_independent_background_traffic_is_close_to_traffic_that_travels(design: str, load: float, buffer_bytes: int) -> None:
     """Compares the model, in which each port has its own independent background traffic, with background traffic that hosts send through
     every queue on its path. The mean waits differ by about a tenth, and so do the reorder rates."""

@@ -19,6 +19,7 @@ def rows(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[dict[str, 
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_service_continues_when_a_root_dies(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     (row,) = rows(capsys, "--name", name, "--protocol", "adaptive", "--design", "serialised", "--seconds", "2", "--kill-root")
     assert (row["protocol"], row["design"], row["replicas"]) == ("adaptive", "serialised", 3)
@@ -29,6 +30,7 @@ def test_service_continues_when_a_root_dies(name: str, capsys: pytest.CaptureFix
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_protocols_of_all_shapes_over_a_design(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     load = ("--seconds", "0.5", "--background", "0.05")
     found = rows(capsys, "--name", name, "--protocol", "speculative,nopaxos,unreplicated", "--design", "prioritised", *load)

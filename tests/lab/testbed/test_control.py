@@ -46,6 +46,7 @@ def test_the_installed_rules_are_the_compiled_ones(client: ControllerClient, des
     assert (found.switches, found.checked, found.unreachable) == (4, 2, ())
 
 
+@pytest.mark.release
 def test_changes_by_others_are_detected_and_corrected(
     testbed: Fabric, client: ControllerClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -61,6 +62,7 @@ def test_changes_by_others_are_detected_and_corrected(
     assert client.verify().good
 
 
+@pytest.mark.release
 def test_the_rules_as_text_give_the_same_table(testbed: Fabric, client: ControllerClient, tmp_path: Path) -> None:
     plan, topology = testbed.plan, testbed.plan.topology
     (root,) = client.status().roots[GROUP.address]
@@ -74,6 +76,7 @@ def test_the_rules_as_text_give_the_same_table(testbed: Fabric, client: Controll
     assert client.verify().good
 
 
+@pytest.mark.release
 def test_a_dead_switch_is_bypassed(testbed: Fabric, client: ControllerClient) -> None:
     (before,) = client.status().roots[GROUP.address]
     last = client.status().changes
@@ -110,6 +113,7 @@ def _once(client: ControllerClient, holds: Callable[[tuple[str, ...]], bool]) ->
     return roots
 
 
+@pytest.mark.release
 def test_unicast_paths_lead_to_every_host(testbed: Fabric) -> None:
     from stretto.multicast.routes import Failed, Routes
 

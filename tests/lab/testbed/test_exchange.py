@@ -33,6 +33,7 @@ def controller(testbed: Fabric) -> ControllerClient:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_all_messages_arrive_in_one_order_and_other_datagrams_are_ignored(testbed: Fabric, controller: ControllerClient) -> None:
     install(controller, Design("serialised"), GROUP)
     messages = evenly(GROUP, 200, 1_000)
@@ -50,6 +51,7 @@ def test_all_messages_arrive_in_one_order_and_other_datagrams_are_ignored(testbe
     assert exchanged.ignored == {"not a message of a measurement": 2}
 
 
+@pytest.mark.release
 def test_missing_messages_count_as_lost_after_a_short_wait(testbed: Fabric, controller: ControllerClient) -> None:
     install(controller, Design("serialised"), GROUP)
     controller.set_groups((Group(GROUP.address, ("leaf1h0",), GROUP.senders),))
@@ -60,6 +62,7 @@ def test_missing_messages_count_as_lost_after_a_short_wait(testbed: Fabric, cont
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_an_exchange_continues_while_the_caller_does_other_work(testbed: Fabric, controller: ControllerClient) -> None:
     install(controller, Design("serialised"), GROUP)
     with exchange(testbed.plan, GROUP, evenly(GROUP, 400, 500)) as exchanging:
@@ -71,6 +74,7 @@ def test_an_exchange_continues_while_the_caller_does_other_work(testbed: Fabric,
     assert np.diff(exchanged.sent_ps).min() > 0
 
 
+@pytest.mark.release
 def test_wrong_tables_of_switches_are_reported(testbed: Fabric, controller: ControllerClient, monkeypatch: pytest.MonkeyPatch) -> None:
     install(controller, Design("serialised"), GROUP)
     found = controller.verify()

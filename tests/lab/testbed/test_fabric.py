@@ -90,6 +90,7 @@ def drain(receiver: socket.socket, expected: int = 0) -> list[bytes]:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_up_again_changes_nothing_and_another_topology_is_refused(testbed: Fabric) -> None:
     before = testbed.status()
     assert before.healthy
@@ -102,12 +103,14 @@ def test_up_again_changes_nothing_and_another_topology_is_refused(testbed: Fabri
     assert testbed.status() == before
 
 
+@pytest.mark.release
 def test_every_host_reaches_every_other(testbed: Fabric) -> None:
     hosts = testbed.plan.topology.hosts
     assert all(eventually(partial(reaches, testbed, source, target)) for source in hosts for target in hosts if source != target)
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_sender_that_is_a_member_gets_its_own_multicast_from_the_switches(testbed: Fabric) -> None:
     controller = ControllerClient(testbed.plan.controller_socket)
     controller.set_design(Design("serialised"))
@@ -123,6 +126,7 @@ def test_a_sender_that_is_a_member_gets_its_own_multicast_from_the_switches(test
         each.close()
 
 
+@pytest.mark.release
 def test_packets_of_high_priority_pass_a_full_queue(testbed: Fabric) -> None:
     """Both hosts of one rack send more to a host of the other rack than its link carries. No multicast to that host is lost."""
     controller = ControllerClient(testbed.plan.controller_socket)
@@ -156,6 +160,7 @@ def test_packets_of_high_priority_pass_a_full_queue(testbed: Fabric) -> None:
 
 
 @pytest.mark.parametrize("part", ["spine0", "leaf1", "spine1-leaf0", "leaf1-leaf1h0"])
+@pytest.mark.release
 def test_a_part_is_killed_and_revived(testbed: Fabric, part: str) -> None:
     assert testbed.kill(part)
     assert not testbed.kill(part)
@@ -174,6 +179,7 @@ def test_a_part_is_killed_and_revived(testbed: Fabric, part: str) -> None:
     assert eventually(lambda: reaches(testbed, "leaf0h0", "leaf1h0"))
 
 
+@pytest.mark.release
 def test_a_link_stays_cut_when_its_switch_is_revived(testbed: Fabric) -> None:
     for part in ("spine0-leaf0", "spine0"):
         testbed.kill(part)
@@ -186,6 +192,7 @@ def test_a_link_stays_cut_when_its_switch_is_revived(testbed: Fabric) -> None:
     assert testbed.status().healthy
 
 
+@pytest.mark.release
 def test_up_restarts_processes_that_have_died(testbed: Fabric) -> None:
     status = testbed.status()
     died = [status.controller_pid, status.switches[0].pid]
@@ -199,6 +206,7 @@ def test_up_restarts_processes_that_have_died(testbed: Fabric) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.release
 def test_up_makes_a_testbed_again_that_cannot_be_repaired(testbed: Fabric) -> None:
     with testbed.entered("leaf0"):
         assert os.system("ip link delete port1") == 0

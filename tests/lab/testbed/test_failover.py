@@ -70,6 +70,7 @@ def test_gaps_losses_and_reordering_of_one_event() -> None:
 @pytest.mark.xdist_group("testbed")
 @pytest.mark.parametrize("what", all_if_thorough(["root", "link"], "root"))
 @pytest.mark.flaky(reason="real switches must fail over within three seconds, which a starved process may miss")
+@pytest.mark.release
 def test_a_group_gets_its_messages_over_another_root(testbed: Fabric, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "BEFORE_S", 0.3)
     monkeypatch.setattr(failover, "SPAN_S", 3.0)

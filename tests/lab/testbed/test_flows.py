@@ -81,6 +81,7 @@ rules_of_a_switch = st.lists(
 @pytest.mark.thorough
 @given(rules_of_a_switch)
 @settings(max_examples=100, deadline=None)
+@pytest.mark.release
 def test_any_rules_are_obeyed(rules: list[Rule]) -> None:
     table = table_of(rules, ADDRESSES, {"a": 1})
     back = rules_of(table, HOSTS)

@@ -24,6 +24,7 @@ MODEL_KEYS = [
 
 @pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
+@pytest.mark.release
 def test_reorder_on_a_testbed_for_this_run_only(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     picture = tmp_path / "reorder.png"
     arguments = ["testbed", "reorder", "--name", name, "--topology", TOPOLOGY, "--design", "topology_aware,serialised", "--senders", "2"]
@@ -47,6 +48,7 @@ def test_reorder_on_a_testbed_for_this_run_only(name: str, tmp_path: Path, capsy
 
 @pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
+@pytest.mark.release
 def test_results_so_far_are_shown_when_interrupted(
     testbed: Fabric, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +74,7 @@ def _interrupted_at(count: int) -> Callable[..., Any]:
 
 @pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
+@pytest.mark.release
 def test_failover_reports_both_events(testbed: Fabric, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "BEFORE_S", 0.2)
     monkeypatch.setattr(failover, "SPAN_S", 0.8)
@@ -108,6 +111,7 @@ def test_wrong_use_is_one_line_and_status_2(arguments: tuple[str, ...], said: st
 
 @pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
+@pytest.mark.release
 def test_a_group_that_does_not_fit_leaves_nothing_behind(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--name", name, "--topology", TOPOLOGY, "--senders", "9"]
     for command in ("reorder", "failover"):
