@@ -52,6 +52,8 @@ class MemoryFiles:
             raise FileNotFoundError(name)
         return bytes(self.files[name])
 
+    view = read
+
     def append(self, name: str, data: bytes | bytearray) -> None:
         self._count(f"append {name}")
         self.files[name] += data

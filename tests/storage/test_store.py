@@ -15,6 +15,7 @@ from stretto.storage.contents import read_contents, segment_name
 from stretto.storage.files import Corrupt, StorageFailure
 from stretto.storage.format import FRAME_BYTES, HEADER_BYTES, Identity
 from stretto.storage.store import Store
+from stretto.storage.stream import RecordStream
 
 
 def write(store: Store, *bursts: list[int], text: bytes = b"") -> None:
@@ -365,3 +366,60 @@ def test_other_files_in_the_directory_are_not_changed() -> None:
 
 def test_names_sort_by_age() -> None:
     assert segment_name(9) < segment_name(10)
+
+
+def streaming(files):
+    """A store with the records 1 to 3, and a compaction that has begun to replace the first by 100 and 101."""
+    store, stream = opened(files), RecordStream()
+    write(store, [1])
+    store.compact([Item(101)], stream)
+    store.append(Item(2))
+    compaction = store.sync()
+    write(store, [3])
+    stream.write(Item(100))
+    return store, stream, compaction
+
+
+def test_a_streamed_compaction_keeps_what_was_appended_meanwhile():
+    _, stream, compaction = streaming(files := MemoryFiles())
+    stream.close()
+    compaction.run()
+    assert numbers(opened(files)) == [100, 101, 2, 3]
+
+
+def test_an_aborted_compaction_replaces_nothing_and_lets_the_next_begin():
+    store, stream, compaction = streaming(files := MemoryFiles())
+    stream.abort()
+    compaction.run()
+    assert (numbers(opened(files.copy())), store.compacted) == ([1, 2, 3], 0)
+    store.replace(iter([Item(200)]))
+    assert numbers(opened(files)) == [200]
+
+
+@pytest.mark.parametrize("is_synced", [False, True])
+def test_a_bookmark_reads_back_exactly_the_later_records(is_synced):
+    store = opened(MemoryFiles())
+    write(store, [1])
+    store.compact([], RecordStream())  # it would remove the segment
+    store.append(Item(2))
+    read = store.bookmark()
+    store.append(Item(3))
+    if is_synced:
+        store.sync()
+    store.append(Item(4))
+    assert list(read()) == [Item(3), Item(4)]
+
+
+def test_there_is_no_bookmark_into_a_segment_that_is_about_to_be_replaced():
+    store = opened(MemoryFiles())
+    store.compact([Item(1)])
+    assert store.bookmark() is None
+
+
+def test_a_large_directory_is_read_on_demand_and_later_damage_is_detected():
+    write(opened(files := MemoryFiles()), [1, 2], [3], text=bytes(1 << 19))
+    store = opened(files)
+    assert (numbers(store), len(store.records), store.records[-2].number) == ([1, 2, 3], 3, 2)
+    files.files["checkpoint-0000000002"][-100] ^= 1
+    with pytest.raises(Corrupt, match="has changed"):
+        numbers(store)

@@ -42,6 +42,14 @@ class Corrupt(StrettoError):
         super().__init__(f"{file}: byte {offset}: {reason}; {advice}")
 
 
+class Content(Protocol):
+    """The bytes of a file, which may be read only when they are sliced. `bytes` implements this."""
+
+    def __len__(self) -> int: ...
+    def __getitem__(self, part: slice, /) -> bytes: ...
+    def find(self, wanted: bytes, offset: int, /) -> int: ...
+
+
 class ReadableFiles(Protocol):
     """A flat directory, for reading. Every method may raise StorageFailure."""
 
@@ -54,6 +62,9 @@ class ReadableFiles(Protocol):
 
     def read(self, name: str) -> bytes:
         """The whole content of a file. Raises FileNotFoundError if it does not exist."""
+
+    def view(self, name: str) -> Content:
+        """Like `read`, for a file that may not fit in memory. The content stays readable if the file is removed."""
 
 
 class Files(ReadableFiles, Protocol):

@@ -35,6 +35,7 @@ from zlib import crc32
 import msgspec
 
 from stretto.core.node import Message
+from stretto.storage.files import Content
 
 VERSION = 2
 SEGMENT, CHECKPOINT = b"StLg", b"StCp"
@@ -88,8 +89,9 @@ class Header:
         return unsigned + crc32(unsigned).to_bytes(4, "big")
 
 
-def decode_header(file: bytes) -> Header:
+def decode_header(content: Content) -> Header:
     """Decode the header of a file. Raises BadHeader or OtherVersion."""
+    file = content[:HEADER_BYTES]
     if len(file) < HEADER_BYTES:
         raise BadHeader(f"the file has {len(file)} bytes, fewer than its header")
     kind, version, index, cluster, protocol, generation, former_end, checksum = _HEADER.unpack_from(file)
@@ -102,7 +104,7 @@ def decode_header(file: bytes) -> Header:
     return Header(kind, Identity(cluster, index, protocol.rstrip(b"\0").decode("ascii")), generation, former_end)
 
 
-def file_seed(header: bytes) -> int:
+def file_seed(header: Content) -> int:
     """The initial checksum value for the frames of a file with this header."""
     return crc32(header[:HEADER_BYTES])
 
@@ -122,7 +124,7 @@ class Frame:
     """An intact frame. `payload` is empty if it is a mark."""
 
     offset: int
-    payload: memoryview
+    payload: bytes
 
     @property
     def end(self) -> int:
@@ -130,37 +132,36 @@ class Frame:
         return self.offset + FRAME_BYTES + len(self.payload)
 
 
-def frame_at(file: memoryview, seed: int, offset: int) -> Frame | None:
+def frame_at(file: Content, seed: int, offset: int) -> Frame | None:
     """The intact frame at an offset of a file; None if there is none."""
     start = offset + FRAME_BYTES
-    if start > len(file):
+    header = file[offset:start]
+    if len(header) < FRAME_BYTES:
         return None
-    _, length, payload_checksum, _ = _FRAME.unpack_from(file, offset)
-    if file[offset:start] != _frame_header(seed, offset, length, payload_checksum):
+    _, length, payload_checksum, _ = _FRAME.unpack(header)
+    if header != _frame_header(seed, offset, length, payload_checksum):
         return None
     payload = file[start : start + length]
     return Frame(offset, payload) if len(payload) == length and crc32(payload) == payload_checksum else None
 
 
-def frames_of(file: bytes, seed: int, offset: int = HEADER_BYTES) -> Iterator[Frame]:
+def frames_of(file: Content, seed: int, offset: int = HEADER_BYTES) -> Iterator[Frame]:
     """The intact frames from `offset` on, up to the first gap.
 
     If an intact frame follows a gap of the size of a mark, the gap was a mark: no other frame is that short, and it holds no data.
     """
-    view = memoryview(file)
     while True:
-        frame = frame_at(view, seed, offset) or frame_at(view, seed, offset + FRAME_BYTES)
+        frame = frame_at(file, seed, offset) or frame_at(file, seed, offset + FRAME_BYTES)
         if frame is None:
             return
         yield frame
         offset = frame.end
 
 
-def good_frame_after(file: bytes, seed: int, offset: int) -> int | None:
+def good_frame_after(file: Content, seed: int, offset: int) -> int | None:
     """The offset of the first intact frame after `offset`; None if there is none."""
-    view = memoryview(file)
     while (offset := file.find(FRAME_MAGIC, offset + 1)) >= 0:
-        if frame_at(view, seed, offset) is not None:
+        if frame_at(file, seed, offset) is not None:
             return offset
     return None
 
@@ -172,7 +173,7 @@ class Codec:
         self._encode_into = msgspec.msgpack.Encoder().encode_into
         self._decode = msgspec.msgpack.Decoder(list[reduce(or_, record_types)]).decode  # type: ignore[misc]
 
-    def frame(self, records: Sequence[Message], seed: int, offset: int) -> bytearray:
+    def frame(self, records: Sequence[Message | msgspec.Raw], seed: int, offset: int) -> bytearray:
         """Encode at least one record as the frame for this offset."""
         buffer = bytearray(FRAME_BYTES)
         self._encode_into(records, buffer, FRAME_BYTES)

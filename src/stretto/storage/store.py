@@ -6,17 +6,20 @@ therefore never appends to a torn end, and does not rely on data in the page cac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
 
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Message
-from stretto.storage.contents import FIRST_GENERATION, File, checkpoint_name, generation_of, read_contents, segment_name
-from stretto.storage.files import Files, ReadableFiles, StorageFailure
+from stretto.core.streaming import LazyRecords, ReadRecords
+from stretto.storage.contents import FIRST_GENERATION, File, checkpoint_name, frames_between, generation_of, read_contents, segment_name
+from stretto.storage.files import Corrupt, Files, ReadableFiles, StorageFailure
 from stretto.storage.format import CHECKPOINT, HEADER_BYTES, SEGMENT, Codec, Frame, Header, Identity, file_seed, mark
+from stretto.storage.stream import Aborted, RecordStream
 
 _END_BITS = 40
 """The width of the segment offset within `Store.written`, in bits."""
@@ -24,8 +27,11 @@ _END_BITS = 40
 MOVED_SERVICE = "If the service class has moved, keep its previous path in the configuration, and import the class in that module"
 """Advice for data whose digest does not match, if the previous path is not known."""
 
-_RECORDS_A_FRAME = 16
-"""The number of records in a frame of a checkpoint. Between two frames, the thread that encodes them lets other threads run."""
+_RECORDS_A_FRAME, _BYTES_A_FRAME = 16, 1 << 19
+"""The records, or their bytes, at which a frame of a checkpoint ends. Between two frames, the thread that encodes them lets others run."""
+
+_MAX_DECODED_BYTES = 1 << 20
+"""The size of a directory up to which a start holds all its records in memory."""
 
 
 def decode_records(codec: Codec, files: ReadableFiles, contents: Sequence[File]) -> list[Any]:
@@ -33,14 +39,29 @@ def decode_records(codec: Codec, files: ReadableFiles, contents: Sequence[File])
 
     Raises ConfigurationError if a frame holds something else. Its checksum is right, so that is no damage.
     """
-    records: list[Any] = []
+    return list(_each_record(codec, files, contents))
+
+
+def _each_record(codec: Codec, files: ReadableFiles, contents: Sequence[File]) -> Iterator[Any]:
     for file in contents:
         for frame in file.frames:
             try:
-                records += codec.records(frame)
+                yield from codec.records(frame)
             except msgspec.MsgspecError as error:
                 raise _unknown(files, file, frame, error) from None
-    return records
+
+
+def _batches(records: Iterable[Message]) -> Iterator[list[msgspec.Raw]]:
+    """Encode the records of a checkpoint, and group them by frame."""
+    encode, batch, size = msgspec.msgpack.Encoder().encode, [], 0
+    for record in records:
+        batch.append(msgspec.Raw(encode(record)))
+        size += len(batch[-1])
+        if len(batch) == _RECORDS_A_FRAME or size >= _BYTES_A_FRAME:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
 def codec_of(codecs: Sequence[Codec], files: ReadableFiles, contents: Sequence[File]) -> Codec:
@@ -90,7 +111,8 @@ def rewrite(files: Files, codec: Codec, identity: Identity, contents: Sequence[F
 class Compaction:
     """Writes records that replace everything before a segment into a checkpoint. `done`: the checkpoint is durable.
 
-    `lacks_space`: the last attempt found the disk full. It is repeated, unless a later compaction replaces it.
+    `lacks_space`: the last attempt found the disk full. Unless a later compaction replaces it, it is repeated, or,
+    if it has a `stream`, requested again.
 
     `written` is called when all is written, before the checkpoint appears.
     """
@@ -101,10 +123,14 @@ class Compaction:
         codec: Codec,
         identity: Identity,
         generation: int,
-        records: Sequence[Message],
+        records: Iterable[Message],
         written: Callable[[], None] = lambda: None,
+        stream: RecordStream | None = None,
     ) -> None:
-        self.done = self.lacks_space = False
+        self.done = self.lacks_space = self.is_aborted = False
+        self.stream = stream
+        """The records before `records`, which a node may still be producing."""
+        self.record_count = 0
         self._written = written
         self._files = files
         self._codec = codec
@@ -114,6 +140,15 @@ class Compaction:
 
     def run(self) -> None:
         """Write the checkpoint, then remove the files that it replaces. It may run in its own thread. Raises StorageFailure."""
+        try:
+            self._replace_files()
+        except Aborted:
+            self._records, self.is_aborted = (), True
+        finally:
+            if self.stream is not None:
+                self.stream.abort()  # after a failure, the node must not wait for us
+
+    def _replace_files(self) -> None:
         self._files.replace(checkpoint_name(self._generation), self._chunks())
         for name in self._files.names():
             if any((found := generation_of(name, kind)) is not None and found < self._generation for kind in (SEGMENT, CHECKPOINT)):
@@ -124,8 +159,10 @@ class Compaction:
     def _chunks(self) -> Iterator[bytes | bytearray]:
         yield self._header
         seed, end = file_seed(self._header), HEADER_BYTES
-        for first in range(0, len(self._records), _RECORDS_A_FRAME):
-            frame = self._codec.frame(self._records[first : first + _RECORDS_A_FRAME], seed, end)
+        self.record_count = 0
+        for batch in _batches(chain(self.stream or (), self._records)):
+            frame = self._codec.frame(batch, seed, end)
+            self.record_count += len(batch)
             end += len(frame)
             yield frame
         yield mark(seed, end)
@@ -137,7 +174,8 @@ class Store:
 
     Parameters: `files`, which the store owns from now on; `identity`, the owner of the records; `record_types`, their types;
     `previous_cluster`, what an earlier version wrote as the owner's `cluster`. `records` holds what earlier incarnations persisted, oldest
-    first. Set it to an empty list after use to free the memory.
+    first. Set it to an empty list after use to free the memory. Those of a large directory are read from it on demand, which works until
+    the first compaction.
 
     Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoSpace if the disk has no space for
     one more copy of the data: then nothing has changed.
@@ -153,6 +191,7 @@ class Store:
         self._burst: list[Message] = []
         self._compacted: tuple[list[Message], int] | None = None  # the next checkpoint, and how much of the burst it stands for
         self._compaction: Compaction | None = None
+        self._stream: RecordStream | None = None  # of the last compaction that was asked for
         self._failed = False
         self._last_compacted = 0
         self.is_held = False
@@ -164,8 +203,7 @@ class Store:
         contents = read_contents(files)
         for file in contents:
             self._check_owner(file)
-        self.records: Sequence[Any] = decode_records(self._codec, files, contents)
-        self._begin(contents)
+        self.records: Sequence[Any] = self._begin(contents)
 
     def _check_owner(self, file: File) -> None:
         found, own = file.header.identity, self._identity
@@ -179,19 +217,51 @@ class Store:
             reason += f". {MOVED_SERVICE}"
         raise ConfigurationError(reason, file=f"{self._files.place}/{file.name}")
 
-    def _begin(self, contents: list[File]) -> None:
-        """Write the content that was read into new files.
+    def _begin(self, contents: list[File]) -> Sequence[Any]:
+        """Write the content that was read into new files, and return its records.
 
         Starts without any record use no new generation, which would supersede data that is put back later.
         """
-        if not self.records and len(contents) <= 1:
-            return self._open_segment(FIRST_GENERATION, 0)
+        records: Iterable[Any] = _each_record(self._codec, self._files, contents)
+        if sum(file.end for file in contents) <= _MAX_DECODED_BYTES:
+            records = list(records)
+            if not records and len(contents) <= 1:
+                self._open_segment(FIRST_GENERATION, 0)
+                return records
         last = contents[-1]
         self.found = last.header.generation << _END_BITS | last.end
         self._files.sync(last.name)  # the next segment's header names this end
         generation = last.header.generation + 1
         begin = partial(self._open_segment, generation, last.end)  # only after the checkpoint is written, which may find the disk full
-        return Compaction(self._files, self._codec, self._identity, generation, self.records, begin).run()
+        compaction = Compaction(self._files, self._codec, self._identity, generation, records, begin)
+        compaction.run()
+        if isinstance(records, list):
+            return records
+        name = checkpoint_name(generation)
+        return LazyRecords(partial(self._read, name, HEADER_BYTES, len(self._files.view(name))), compaction.record_count)
+
+    def _read(self, name: str, offset: int, end: int) -> Iterator[Any]:
+        """Read records that this store has written. Raises Corrupt and StorageFailure."""
+        path = f"{self._files.place}/{name}"
+        try:
+            data = self._files.view(name)
+        except FileNotFoundError:
+            raise Corrupt(path, 0, "the file is missing") from None
+        for frame in frames_between(path, data, offset, end):
+            yield from self._codec.records(frame)
+
+    def bookmark(self) -> ReadRecords | None:
+        """See `stretto.core.streaming.StreamingPort`. None if a compaction is about to begin, since that removes this segment."""
+        self.abort_stream()
+        if self._compacted is not None:
+            return None
+        segment, offset, earlier = self._segment, self._end, len(self._burst)
+
+        def read() -> Iterator[Message]:
+            assert self._segment == segment, "a compaction has begun since the bookmark"
+            return islice(chain(self._read(segment, offset, self._synced), self._burst), earlier, None)
+
+        return read
 
     def _open_segment(self, generation: int, former_end: int) -> None:
         header = Header(SEGMENT, self._identity, generation, former_end).encode()
@@ -203,7 +273,8 @@ class Store:
 
     @property
     def _may_compact(self) -> bool:
-        return not self.is_held and (self._compaction is None or self._compaction.done or self._compaction.lacks_space)
+        last = self._compaction
+        return not self.is_held and (last is None or last.done or last.lacks_space or last.is_aborted)
 
     @property
     def compacted(self) -> int:
@@ -225,19 +296,31 @@ class Store:
         """Whether any record, even a hint, is not durable yet."""
         return bool(self._burst)
 
-    def compact(self, records: Sequence[Message]) -> None:
+    def compact(self, records: Sequence[Message], stream: RecordStream | None = None) -> None:
         """Replace everything appended before by `records`. Records appended after this call, before the next `sync`, follow them.
 
         While an earlier compaction runs, this one waits for a later `sync`, unless a newer one replaces it.
+        `stream`: further records, which come before `records`.
         """
-        self._compacted = (list(records), len(self._burst))
+        self.abort_stream()
+        self._compacted, self._stream = (list(records), len(self._burst)), stream
 
-    def replace(self, records: Sequence[Message]) -> None:
+    def abort_stream(self) -> None:
+        """Give up the last compaction if its stream is incomplete."""
+        if self._stream is not None:
+            self._stream.abort()
+            if self._stream.is_aborted:
+                self._compacted = self._stream = None
+
+    def replace(self, records: Iterable[Message]) -> None:
         """Replace all records by these, durably. A crash leaves the old or the new ones. Raises StorageFailure."""
-        self.compact(records)
-        compaction = self.sync()
-        if compaction is None:
+        self._compacted = self._stream = None
+        self.sync()
+        if not self._may_compact:
             raise StorageFailure(f"{self._files.place}: an earlier checkpoint could not be completed")
+        self._failed = True
+        compaction = self._rotate(records)
+        self._failed = False
         compaction.run()
 
     def sync(self) -> Compaction | None:
@@ -273,9 +356,9 @@ class Store:
         files.append(segment, closing)
         self._end = self._synced + len(closing)
 
-    def _rotate(self, records: Sequence[Message]) -> Compaction:
+    def _rotate(self, records: Iterable[Message]) -> Compaction:
         """Begin the next segment. The checkpoint of everything before it is still to be written."""
         self._last_compacted = self.compacted
         self._open_segment(self._generation + 1, self._synced)
-        self._compaction = Compaction(self._files, self._codec, self._identity, self._generation, records)
+        self._compaction = Compaction(self._files, self._codec, self._identity, self._generation, records, stream=self._stream)
         return self._compaction

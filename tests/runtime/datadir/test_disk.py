@@ -66,7 +66,7 @@ class Synced:
     def names(self) -> list[str]:
         return os.listdir(self.directory)
 
-    def read(self, name: str) -> bytes:
+    def view(self, name: str) -> bytes:
         return self._contents.get(name) or (self.directory / name).read_bytes()
 
     def numbers(self) -> list[int]:

@@ -42,7 +42,7 @@ def log(tmp_path):
 
 
 def parsed(content):
-    [file] = read_contents(SimpleNamespace(place="copy", names=lambda: [NAME], read=lambda _: bytes(content)))
+    [file] = read_contents(SimpleNamespace(place="copy", names=lambda: [NAME], view=lambda _: bytes(content)))
     return file
 
 

@@ -67,6 +67,8 @@ class Disk:
             raise FileNotFoundError(name)
         return bytes(self._files[name].content)
 
+    view = read
+
     def append(self, name: str, data: bytes | bytearray) -> None:
         content = self._files[name].content
         length = len(content)

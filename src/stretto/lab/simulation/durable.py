@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from random import Random
 from typing import TypeAlias
 
 from stretto.core.node import Address, CheckpointingReplica, Message
+from stretto.core.streaming import ReadRecords, RecordSink
 from stretto.lab.simulation.disk import Disk, DiskTimes
 from stretto.lab.simulation.lifecycle import in_service
 from stretto.lab.simulation.world import Costs, Machine, World
 from stretto.storage.files import Corrupt, StorageFailure
 from stretto.storage.store import Compaction, Store
+from stretto.storage.stream import RecordStream
 
 OpenStore: TypeAlias = Callable[[Disk], Store]
+
+_STREAM_POLL_NS = 2_000_000
 
 
 class DurableMachine(Machine):
@@ -85,6 +89,7 @@ class DurableMachine(Machine):
         """Stop in order, with a final checkpoint. `is_killed`: the machine crashes at some point while it writes that."""
         if isinstance(self.node, CheckpointingReplica) and self.node.standing is not None:
             with suppress(StorageFailure):
+                self._store.abort_stream()
                 if self._compaction is not None and not self._compaction.done:
                     self._compaction.run()
                 self._store.replace(self._final_records())
@@ -96,7 +101,7 @@ class DurableMachine(Machine):
         """Take the node's final records, and undo their rollback: the checkers compare the next incarnation's log with this node's."""
         state = self.node.state
         uncommitted = state.log.entries(state.committed + 1)
-        records: Sequence[Message] = self.node.final_records()
+        records = list(self.node.final_records())
         state.append_all(uncommitted)
         return records
 
@@ -105,6 +110,18 @@ class DurableMachine(Machine):
 
     def compact(self, records: Sequence[Message]) -> None:
         self._store.compact(records)
+
+    def compact_streamed(self, last: Sequence[Message]) -> RecordSink:
+        stream = RecordStream()
+        self._store.compact(last, stream)
+        return stream
+
+    def persist_streamed(self, records: Iterable[Message]) -> None:
+        for record in records:
+            self.persist(record)
+
+    def bookmark(self) -> ReadRecords | None:
+        return self._store.bookmark()
 
     def _finish(self, spent: int) -> None:
         if self.crashed or not self._store.pending:
@@ -136,6 +153,9 @@ class DurableMachine(Machine):
     def _compact(self, incarnation: int, compaction: Compaction) -> None:
         """The checkpoint has been written in the background."""
         if incarnation != self.incarnation:
+            return
+        if compaction.stream is not None and compaction.stream.is_open:
+            self._world.at(self._world.now_ns + _STREAM_POLL_NS, self._compact, incarnation, compaction)
             return
         try:
             compaction.run()
