@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -86,6 +87,8 @@ class ServiceInstance:
     def refill(self, version: int, on_finish: Callable[[], None]) -> Refill:
         """Receive a state of this version in chunks. The present state stays until the refill finishes."""
         containers = self.new_containers()
+        for name, container in containers.items():
+            container.prepare_for(self.containers[name])
 
         def check(found: int, names: list[str]) -> None:
             if found != version:
@@ -94,14 +97,17 @@ class ServiceInstance:
                 raise msgspec.DecodeError(f"version {version} of {self.name} has no container {unknown[0]!r}")
 
         def finished(_: int) -> None:
-            self._take(containers)
+            _take_all(self.containers, containers)
             on_finish()
 
-        return ServiceRefill(containers, check, finished)
+        refill = ServiceRefill(containers, check, finished)
+        # Those containers may be in a reference cycle, which a replica does not collect. They must not keep a state alive.
+        weakref.finalize(refill, _take_all, containers, self.new_containers()).atexit = False
+        return refill
 
     def reset(self) -> None:
         """Return to the initial state. The previous contents stay intact, since another instance may have taken them."""
-        self._take(self.new_containers())
+        _take_all(self.containers, self.new_containers())
 
     def reset_unused(self, version: int) -> None:
         """Reset the containers that do not exist in this version."""
@@ -109,9 +115,10 @@ class ServiceInstance:
             if not has(version, container):
                 container.restore(getattr(self._initial, name))
 
-    def _take(self, containers: dict[str, Container]) -> None:
-        for name, container in self.containers.items():
-            container.take(containers[name])
+
+def _take_all(takers: dict[str, Container], givers: dict[str, Container]) -> None:
+    for name, container in takers.items():
+        container.take(givers[name])
 
 
 class VersionedRefill:

@@ -97,6 +97,9 @@ class Container:
         """Add the next part of a `state`. This writes nothing into the journal."""
         raise NotImplementedError
 
+    def prepare_for(self, taker: Any) -> None:
+        """Get ready to load contents that `taker` will `take`. This matters if the values themselves write into a journal."""
+
     def take(self, other: Any) -> None:
         """Take over the contents of another container of this kind, which must not be used any more."""
         raise NotImplementedError

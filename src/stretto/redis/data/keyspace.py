@@ -458,8 +458,17 @@ class Keyspace(Container):
         for number, key, kind, packed, time_ms in state:
             self.databases[number].load(key, thaw((kind, packed), self._record), time_ms)
 
+    def prepare_for(self, taker: Any) -> None:
+        self._record = taker._record
+        self.restore(self.state())
+
     def take(self, other: Any) -> None:
-        self.restore(other.state())  # its values write into another journal
+        if other._record is not self._record:  # its values write into another journal
+            self.restore(other.state())
+            return
+        self.databases, self.next_due_ms = other.databases, other.next_due_ms
+        for database in self.databases:
+            database.space = self
 
     def past(self) -> ContainerPast:
         return KeyspacePast([database.contents() for database in self.databases])
