@@ -29,7 +29,7 @@ def order(stage, client):
 def stop_and_start(stage, is_killed=False):
     for index, replica in enumerate(stage.replicas):
         stage.crash(index)
-        records = replica.final_records()
+        records = list(replica.final_records())
         if not is_killed:
             stage.ports[index].records = records
     stage.lose()

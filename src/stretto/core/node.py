@@ -10,7 +10,7 @@ iterates over a set if the order could reach a message. Times are integer nanose
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from types import FrameType
 from typing import Any, ClassVar, NamedTuple, Protocol, TypeAlias, runtime_checkable
@@ -309,7 +309,7 @@ class SucceedingReplica(Replica, Protocol):
 class CheckpointingReplica(Replica, Protocol):
     """A replica that can store its state at an orderly stop, so that its next start replays no committed call."""
 
-    def final_records(self) -> Sequence[Message]:
+    def final_records(self) -> Iterable[Message]:
         """Return records that replace all persisted ones. The replica must be in service, and must not be called afterwards."""
 
 

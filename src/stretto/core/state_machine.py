@@ -188,6 +188,14 @@ class SizedMachine(StateMachine, Protocol):
         """Estimate the bytes of the state. This is called up to once a second, and need not be deterministic."""
 
 
+@runtime_checkable
+class ClearableMachine(SizedMachine, Protocol):
+    """A state machine that can free its state, so that it never holds two."""
+
+    def clear_state(self) -> None:
+        """Free the state. A refill finishes before the next operation; it may have been created already."""
+
+
 class Copy:
     """A snapshot as a Past: for a machine that is not a LargeMachine."""
 
@@ -368,6 +376,7 @@ _OPTIONAL = (
     "refill",
     "weight",
     "estimate_size",
+    "clear_state",
     "interrupt",
     "query",
     "events",

@@ -116,6 +116,8 @@ class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
     first: Position
     entries: list[Request]
     life: ClusterId
+    hash: bytes = b""
+    """If more were asked for, the sender's summary hash after these entries. Release 0.2 sends none."""
 
 
 class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):

@@ -348,6 +348,10 @@ class ServiceMachine:
         """See LargeMachine."""
         return VersionedRefill(self._refill_of)
 
+    def clear_state(self) -> None:
+        """See ClearableMachine."""
+        self._instance.reset()
+
     def _refill_of(self, version: int) -> Refill:
         return self._reader_of(version).refill(version, partial(self._show, version))
 

@@ -31,6 +31,7 @@ from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.datadir.ballast import BALLAST, Ballast
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.datadir.files import DirectoryFiles
+from stretto.runtime.datadir.stream import MAX_RECORDS
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.server.replica import run_replica
 from stretto.storage.files import NoSpace, StorageFailure
@@ -458,3 +459,31 @@ def test_replica_reports_waiting_for_space_and_stops_gracefully(tmp_path, small_
 def test_a_full_disk_takes_a_batch_of_small_operations(sizes, room_bytes, fits):
     """The calls of many workers that drain a queue leave in one request."""
     assert _fits(SimpleNamespace(operations=[bytes(size) for size in sizes]), room_bytes) is fits
+
+
+@pytest.mark.thorough
+def test_a_streamed_checkpoint_waits_for_the_disk_and_is_requested_again_after_a_full_one(small_disks, monkeypatch):
+    monkeypatch.setattr("stretto.runtime.datadir.disk._AGAIN_S", 0.01)
+    directory = small_disks("disk", 2)
+    disk = opened(directory / "data")
+
+    async def until(condition):
+        async with asyncio.timeout(60):
+            while not condition():
+                disk.sync(asyncio.get_running_loop())
+                await asyncio.sleep(0.01)
+
+    async def scenario():
+        disk.persist(Note(1, b""))
+        sink = disk.compact_streamed([])
+        for _ in range(MAX_RECORDS):
+            sink.write(Note(2, bytes(100_000)))
+        assert sink.is_full
+        await until(lambda: sink.is_aborted)
+        assert not sink.is_full
+        resize(directory, 20)
+        await until(lambda: sink.needs_retry)
+
+    asyncio.run(scenario())
+    disk.close()
+    assert records_in(directory / "data") == [1]

@@ -77,23 +77,26 @@ def test_heap_shows_scattered_free_objects():
 
 
 @pytest.mark.parametrize(
-    ("disk", "sizes"), [(None, (790, 810, 910, 860, 840)), (SimpleNamespace(is_compacting=False), (395, 405, 455, 430, 420))]
+    ("disk", "is_service", "sizes"),
+    [(None, False, (790, 810, 910, 860, 840)), ("disk", True, (790, 810, 910, 860, 840)), ("disk", False, (395, 405, 455, 430, 420))],
 )
-def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, disk, sizes):
+def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, disk, is_service, sizes):
     size, timers = 0, []
     monkeypatch.setattr(memory_monitor, "measure_heap", Heap)
     monkeypatch.setattr(memory_monitor, "process_size", lambda: ProcessSize(0, 0, size * MB))
     monitor = MemoryMonitor(Cgroups(tmp_path))
     host = SimpleNamespace(disk=disk, set_timer=lambda name, delay_ns: timers[-1].append(name))
     state = SimpleNamespace(
-        log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size), checkpoints=SimpleNamespace(size=400 * MB)
+        log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size),
+        checkpoints=SimpleNamespace(size=400 * MB),
+        is_large=is_service,
     )
     results = SimpleNamespace(evictable_bytes=0, evict=lambda wanted_bytes: None)
     for size in sizes:
         cgroups_in(tmp_path, "0::/", {"memory.max": 1_000 * MB, "memory.current": size * MB})
         state.log.size += MB
         timers.append([])
-        monitor.poll(host, SimpleNamespace(state=state, results=results, reader=SimpleNamespace(held_bytes=0)))
+        monitor.poll(host, SimpleNamespace(state=state, results=results))
     assert timers == [[], [TRIM_LOG], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG]]
     assert monitor.metrics() == {"memory_limit_bytes": 1_000 * MB, "memory_used_bytes": 840 * MB}
 

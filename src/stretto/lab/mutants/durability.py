@@ -73,7 +73,7 @@ MUTANTS = (
         "stop-forgets-what-is-speculative",
         "The records that replace the log at an orderly stop include the uncommitted entries",
         _STATE,
-        "return [*self.pieces(), *uncommitted]",
+        "return chain(self.pieces(), uncommitted)",
         "return [*self.pieces(), *self.records_after(self.committed)]",
         steady("terminate", durability="disk"),
     ),

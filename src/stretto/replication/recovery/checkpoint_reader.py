@@ -6,14 +6,14 @@ serves requests in between.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 from zlib import crc32
 
 from stretto.core.node import COMPACT_NOW
-from stretto.replication.messages import StoredChunk
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.checkpoint import Checkpoint, as_record
+from stretto.replication.recovery.checkpoint_writer import CheckpointWriter, Surroundings
+from stretto.replication.rsm.checkpoint import Checkpoint
 
 CHUNK_BYTES = 65_536
 """The largest chunk, in bytes. A checkpoint's digest depends on where its chunks end, so all replicas of a cluster need the same."""
@@ -22,6 +22,9 @@ _SHARE = 5
 """The pause after a chunk, as a multiple of the time that the chunk took. It is at least _PAUSE_NS."""
 
 _PAUSE_NS = 100_000
+
+_DISK_PAUSE_NS = 2_000_000
+"""The pause while the disk lags behind the reading."""
 
 _MAX_STEPS_NS = 20_000_000
 """The longest time for which a replica reads to make up for a late timer."""
@@ -36,13 +39,10 @@ class CheckpointReader(Part):
       there is one.
 
     Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read for
-    comparison. With a disk, `compact(chunks)` is called for every one; its chunks can replace all
-    earlier records.
+    comparison. With a disk, every one is written as it is read; see `CheckpointWriter`.
     """
 
-    def __init__(
-        self, shared: Shared, on_read: Callable[[Checkpoint, int], None], compact: Callable[[Sequence[StoredChunk]], None]
-    ) -> None:
+    def __init__(self, shared: Shared, on_read: Callable[[Checkpoint, int], None], surroundings: Surroundings) -> None:
         super().__init__(shared)
         self.checkpoint: Checkpoint | None = None
         self.place = b""
@@ -53,10 +53,10 @@ class CheckpointReader(Part):
         self.overdue = 0
         """Replay from disk takes too long until a checkpoint at this position or later is stored."""
         self._is_only_for_disk = False  # of the checkpoint that is being read
-        self._chunks: list[StoredChunk] = []
+        self._writer: CheckpointWriter | None = None  # of the last checkpoint whose reading began
         self._chunk_bytes = max(1, min(shared.config.limits.max_transfer_bytes // 2, CHUNK_BYTES))
         self._on_read = on_read
-        self._compact = compact
+        self._surroundings = surroundings
         self.timers = {"checkpoint": self._on_timer, COMPACT_NOW: self._compact_in_service}
 
     def begin_view(self) -> None:
@@ -82,7 +82,7 @@ class CheckpointReader(Part):
         self.checkpoint, self._is_only_for_disk = checkpoint, not is_compared
         self.digest = self._size = 0
         if self.port.durable:
-            self.state.checkpoints.kept_after[self] = checkpoint.position
+            self._writer = CheckpointWriter(self.port, self.state, checkpoint.position, self._surroundings)
         self._go_on()
 
     def _compact_in_service(self) -> None:
@@ -93,7 +93,8 @@ class CheckpointReader(Part):
         """Read a checkpoint at the end of the log once it is committed, though none is due. The host repeats its request."""
         state, checkpoints = self.state, self.state.checkpoints
         is_busy = state.is_sealed or state.arrival is not None or self.checkpoint is not None
-        if is_busy or self.last_read == state.log.last:
+        is_stored = self.last_read == state.log.last and not (self._writer is not None and self._writer.needs_retry)
+        if is_busy or is_stored:
             return
         last = checkpoints.uncommitted[-1] if checkpoints.uncommitted else checkpoints.newest
         if last is not None and (last.position == state.log.last or checkpoints.uncommitted):
@@ -108,8 +109,12 @@ class CheckpointReader(Part):
         """A busy replica fires a timer only once per time slice. Further steps make up for that, so that reading keeps its share."""
         began_ns, owed_ns = self.port.now_ns, min(self.port.late_ns // _SHARE, _MAX_STEPS_NS)
         self._go_on()
-        while self.checkpoint is not None and 0 < self.port.now_ns - began_ns < owed_ns:  # in virtual time, steps take no time
+        # In virtual time, steps take no time.
+        while self.checkpoint is not None and not self._awaits_disk() and 0 < self.port.now_ns - began_ns < owed_ns:
             self._go_on()
+
+    def _awaits_disk(self) -> bool:
+        return self._writer is not None and self._writer.is_full
 
     def _go_on(self) -> None:
         """Read the next chunk. A state that fits one is read at once."""
@@ -118,12 +123,14 @@ class CheckpointReader(Part):
         if state.arrival is not None or state.checkpoints.at(checkpoint.position, checkpoint.hash) is not checkpoint:
             self._end()  # another state is replacing this one, or a configuration has changed it
             return self.begin()
+        if self._awaits_disk():
+            return self.port.set_timer("checkpoint", _DISK_PAUSE_NS)
         chunk = state.checkpoints.read(self, checkpoint, self.place, self._chunk_bytes)
         if chunk is not None:
             self.digest = crc32(chunk.data, self.digest)
             self._size += len(chunk.data)
-            if self.port.durable:
-                self._chunks.append(as_record(chunk))
+            if self._writer is not None:
+                self._writer.add(chunk)
             if chunk.following is None:
                 return self._finish(checkpoint)
             self.place = chunk.following
@@ -132,10 +139,8 @@ class CheckpointReader(Part):
     def _finish(self, checkpoint: Checkpoint) -> None:
         self.state.checkpoints.measure(self._size, checkpoint.head.log_bytes)
         self.last_read = checkpoint.position
-        if self.port.durable:
-            self._compact(self._chunks)
-            if self.state.checkpoints.upgrade_written is None:
-                self.state.checkpoints.upgrade_written = self.port.written or 0
+        if self._writer is not None and self.state.checkpoints.upgrade_written is None:
+            self.state.checkpoints.upgrade_written = self._writer.written
         is_compared = not self._is_only_for_disk
         self._end()
         if is_compared:
@@ -146,14 +151,10 @@ class CheckpointReader(Part):
         self.port.cancel_timer("checkpoint")
         self.checkpoint, self._is_only_for_disk = None, False
         self.place = b""
-        self._chunks = []
+        if self._writer is not None:
+            self._writer.end()
 
     # Introspection
-
-    @property
-    def held_bytes(self) -> int:
-        """The size of the chunks that have been read for the disk, and not handed to it yet."""
-        return self._size if self._chunks else 0
 
     def metrics(self) -> dict[str, Any]:
         return {

@@ -14,8 +14,10 @@ several chunks, another peer is asked too, before it is asked for more.
 Neither side copies the state. The sender reads a checkpoint as it sends it, and executes operations
 between two chunks. It sends a few chunks ahead of the requests, so that both sides always have
 work, however long each waits for a processor. As in TCP's slow start, it is never ahead by more
-bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine,
-which replaces its own in the end. Checkpoints of the same position are equal at all replicas, so
+bytes than have arrived, so it does not flood a slow link. A receiver with a large state loads the
+chunks after the last one has come; see `DeferredArrival`.
+
+Checkpoints of the same position are equal at all replicas, so
 the transfer continues from another replica that still has it. If none has, it begins again with
 whatever another replica has: a newer checkpoint, an older one, or entries.
 """
@@ -36,6 +38,7 @@ from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Fetc
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import CopiedFrom
 from stretto.replication.recovery.amnesia import AmnesiaCheck
+from stretto.replication.recovery.catch_up import LogTrimmer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.log import Log, chain
 
@@ -56,6 +59,12 @@ _MAX_STEPS_NS = 100_000_000
 
 _CATCH_UP = 4
 """The time that a receiver gets to execute what was committed during a transfer, as a multiple of the transfer's duration."""
+
+_LOAD_NS_PER_BYTE = 100
+"""The time for which a receiver may be silent after the last chunk, while it loads the checkpoint."""
+
+_MAX_HELD_REPLIES = 4
+"""The fetched entries that may wait for the rest before they are executed, as a multiple of `max_transfer_bytes`."""
 
 _LOYALTY = 3
 """The number of times that a replica asks others for the rest of a checkpoint before it begins with another one."""
@@ -110,6 +119,7 @@ class Transfer:
         self.target_hash = target_hash
         self.source = source
         self.entries: list[Request] = []
+        self.held_bytes = 0  # the memory of `entries`
         self.download: Download | None = None
         self.early = EarlyChunks()
         self.attempts = 0  # how often the next chunk was asked for
@@ -148,6 +158,7 @@ class Transfer:
             return False
         self.download = None
         self.entries += chunk.entries
+        self.held_bytes += sum(_KEPT_ENTRY_BYTES + sum(map(len, entry.operations)) for entry in chunk.entries)
         return True
 
     def add_checkpoint_chunk(self, chunk: CheckpointChunk, source: Address) -> bool:
@@ -172,17 +183,17 @@ class Transfer:
         return True
 
     def go_on_after(self, position: int) -> None:
-        """The entries up to `position` are here as a checkpoint: fetch those after it."""
+        """The entries up to `position` are committed here: fetch those after it."""
         self.first = position + 1
-        self.entries = []
+        self.entries, self.held_bytes = [], 0
         self.download = None
 
-    def verified(self, log: Log) -> bool:
-        """Whether the entries, appended to `log` up to before `first`, lead to the target's hash."""
+    def verified(self, log: Log, summary: bytes) -> bool:
+        """Whether the entries, appended to `log` up to before `first`, lead to this hash."""
         running = log.hash_at(self.first - 1)
         for request in self.entries:
             running = chain(running, request)
-        return running == self.target_hash
+        return running == summary
 
 
 class Upload:
@@ -268,6 +279,7 @@ class StateTransfer(Part):
         self._asked_at_ns: dict[Address, int] = {}
         self._due_since_ns: int | None = None  # since when a chunk has waited for other work
         self._catching_up: dict[Address, tuple[int, int]] = {}  # the checkpoint that a receiver got, and until when it gets no newer one
+        self._trimmer = LogTrimmer(self.state)
         self._on_complete = on_complete
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._chunk_timeout_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
@@ -297,6 +309,7 @@ class StateTransfer(Part):
 
     def _begin(self, target: int, target_hash: bytes, source: Address) -> None:
         self.current = Transfer(self.state.committed + 1, target, target_hash, source)
+        self._trimmer = LogTrimmer(self.state)
         self._asked_ns = {}
         self._ask(self.current)
 
@@ -349,20 +362,26 @@ class StateTransfer(Part):
         return next((peer for peer in peers if peer > replica), peers[0])
 
     def on_entries(self, source: Address, message: Entries) -> None:
-        """Take a chunk of entries; with the last one, verify and append them all."""
+        """Take a chunk of entries; with the last one, or when they take much memory, verify and append them all."""
         transfer = self.current
         if transfer is None or not transfer.add(message):
             return self.group.ignore("entries that were not asked for")
         self.state.arrival = None
-        if not transfer.complete:
+        is_large = transfer.held_bytes >= _MAX_HELD_REPLIES * self._max_bytes
+        if not transfer.complete and not (is_large and message.hash):
             return self._ask_for_next(transfer, source)
-        if not transfer.verified(self.state.log):
+        if not transfer.verified(self.state.log, transfer.target_hash if transfer.complete else message.hash):
             # A view has begun without what is committed here, and has committed other entries; or the source's data is damaged.
             self.port.report("committed entries differ", after=transfer.first - 1, up_to=transfer.target, source=source)
-            transfer.entries = []  # the timer asks another replica
+            transfer.go_on_after(transfer.first - 1)  # the timer asks another replica
             return self.amnesia_check.tell()
-        self._append(transfer.first, transfer.entries)
-        return self._complete(source)
+        last = transfer.first + len(transfer.entries) - 1
+        if not transfer.complete and self.state.log.matches(last, message.hash):
+            # Appending would drop our later entries, which may have completed, and the transfer may end before they are back.
+            self.state.commit_up_to(max(last, self.state.committed), in_view=False)
+        else:
+            self._append(transfer.first, transfer.entries)
+        return self._go_on_after(last, source, transfer)
 
     def _append(self, first: int, entries: Sequence[Request]) -> None:
         """Continue our log with these committed entries. Execute and commit them in batches, to limit the undo data."""
@@ -373,6 +392,7 @@ class StateTransfer(Part):
             last = state.committed + len(part)
             self.adopt(state.committed, part)  # commits a configuration that others follow
             state.commit_up_to(last, in_view=False)
+            self._trimmer.on_commit()
 
     def on_checkpoint_chunk(self, source: Address, message: CheckpointChunk) -> None:
         """Take a chunk of a checkpoint, and those that have overtaken it."""
@@ -476,7 +496,8 @@ class StateTransfer(Part):
             self.on_fetch_checkpoint(source, FetchCheckpoint(message.first, b"", b"", _FIRST_CHUNK_BYTES))
         else:
             entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self._max_bytes)
-            self.port.send(source, Entries(message.first, entries, self.group.life))
+            end = message.first + len(entries) - 1
+            self.port.send(source, Entries(message.first, entries, self.group.life, log.hash_at(end) if end < message.last else b""))
             if source in self.state.checkpoints.kept_after:
                 self._keep_for(source, message.first - 1)
 
@@ -560,10 +581,15 @@ class StateTransfer(Part):
         for replica, asked_ns in list(self._asked_at_ns.items()):
             position = max(kept_after.get(replica, log.last), log.start)  # we may have fetched a later checkpoint ourselves
             kept = log.size - log.size_at(position) + _KEPT_ENTRY_BYTES * (log.last - position)
-            if kept > limit or self.port.now_ns - asked_ns > 2 * _MAX_TIMEOUT * self._retransmit_ns:
+            if kept > limit or self.port.now_ns - asked_ns > self._max_silence_ns(replica):
                 del self._asked_at_ns[replica]
                 self.given.pop(replica, None)
                 self.state.checkpoints.release(replica)
+
+    def _max_silence_ns(self, receiver: Address) -> int:
+        upload = self.given.get(receiver)
+        loaded_bytes = max(upload.arrived, self.state.checkpoints.size) if upload is not None and upload.place is None else 0
+        return 2 * _MAX_TIMEOUT * self._retransmit_ns + _LOAD_NS_PER_BYTE * loaded_bytes
 
     # Introspection
 

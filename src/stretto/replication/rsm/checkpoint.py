@@ -13,6 +13,7 @@ begun.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Annotated
 
@@ -21,6 +22,7 @@ import msgspec
 from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
 from stretto.core.membership import Membership
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
+from stretto.core.streaming import ReadRecords
 from stretto.replication.messages import Configuration, StoredChunk
 from stretto.replication.rsm.config_entries import FENCE, encode_configuration
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo
@@ -247,6 +249,9 @@ class Arrival:
     def add(self, data: bytes, following: bytes | None) -> None:
         """Take the next bytes; `following`: the cursor after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
+        self._decode(data, following)
+
+    def _decode(self, data: bytes, following: bytes | None) -> None:
         segment = self._assembly.add(data, following)
         if segment is None:
             return
@@ -256,3 +261,28 @@ class Arrival:
         self.sessions += segment.sessions
         if segment.machine:
             self.machine.add(segment.machine)
+
+
+class DeferredArrival(Arrival):
+    """An arrival that builds its state only in `load`, when the present one can go. An interrupted transfer must leave that intact.
+
+    `read_back` reads the chunks before the last from the disk. Without it, they wait in memory, encoded.
+    """
+
+    def __init__(self, machine: StateMachine, read_back: ReadRecords | None) -> None:
+        super().__init__(machine)
+        self._read_back = read_back
+        self._held: deque[tuple[bytes, bytes | None]] = deque()
+
+    def add(self, data: bytes, following: bytes | None) -> None:
+        self.size += len(data)
+        if self._read_back is None or following is None:
+            self._held.append((data, following))
+
+    def load(self) -> None:
+        """Decode all chunks, once the last has been added. Raises msgspec.DecodeError if they do not fit this service."""
+        for record in () if self._read_back is None else self._read_back():
+            if isinstance(record, StoredChunk):
+                self._decode(record.data, record.following)
+        while self._held:
+            self._decode(*self._held.popleft())

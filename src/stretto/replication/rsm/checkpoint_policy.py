@@ -126,6 +126,12 @@ class Checkpoints:
         self.measure(size, checkpoint.head.log_bytes)
         self.schedule(checkpoint.head.operations)
 
+    def clear(self) -> None:
+        """Drop the committed checkpoints at once, since they keep parts of the state alive. `begin` must follow."""
+        self.release_all()
+        self._freed.clear()
+        self.newest, self.size = None, 0
+
     def note_upgrade(self, position: int) -> None:
         """Later code may not execute the log before an upgrade. It can be dropped up to `position`, and has to leave the disk."""
         self.droppable = max(self.droppable, position)

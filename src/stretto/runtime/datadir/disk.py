@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from datetime import datetime
 from functools import partial
@@ -18,13 +18,15 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Message
 from stretto.core.protocol import ProtocolDefinition
+from stretto.core.streaming import RecordSink
 from stretto.runtime.datadir.ballast import BALLAST
 from stretto.runtime.datadir.config_file import LAST_CONFIG
 from stretto.runtime.datadir.epoch_file import EPOCH
 from stretto.runtime.datadir.files import DirectoryFiles, ReadOnlyDirectory
+from stretto.runtime.datadir.stream import BoundedStream
 from stretto.runtime.system.permissions import PRIVATE_DIRECTORY
 from stretto.storage.contents import is_data_file, read_contents
-from stretto.storage.files import Corrupt, NoSpace, ReadableFiles, StorageFailure
+from stretto.storage.files import Content, Corrupt, NoSpace, ReadableFiles, StorageFailure
 from stretto.storage.format import HEADER_BYTES, BadHeader, Identity, OtherVersion, decode_header
 from stretto.storage.store import Compaction, Store
 
@@ -99,10 +101,18 @@ class Disk:
         self._ask_due_ns = 0
         self._hints_due_ns = monotonic_ns() + _HINTS_NS
         self.persist = self._store.append
+        self.bookmark = self._store.bookmark
+        self.abort_stream = self._store.abort_stream
 
     def compact(self, records: Sequence[Message]) -> None:
         """Schedule the replacement of all earlier records by these; see `Store.compact`."""
         self._store.compact(records)
+
+    def compact_streamed(self, last: Sequence[Message]) -> RecordSink:
+        """See `stretto.core.streaming.StreamingPort`. A thread waits for the sink's records until it is closed, or `abort_stream`."""
+        stream = BoundedStream()
+        self._store.compact(last, stream)
+        return stream
 
     def discard(self) -> None:
         """Remove all records, durably. No node may have used this disk yet. Raises StorageFailure."""
@@ -113,7 +123,7 @@ class Disk:
         self._cancel_timers()
         await asyncio.get_running_loop().shutdown_default_executor()
 
-    def replace(self, records: Sequence[Message]) -> None:
+    def replace(self, records: Iterable[Message]) -> None:
         """Replace all records, after `finish_compactions`. Raises StorageFailure; the old records are intact then."""
         try:
             self._store.replace(records)
@@ -165,7 +175,7 @@ class Disk:
             self.end_observing()
         elif _OBSERVED in names:
             data = [name for name in names if is_data_file(name)]
-            if any(_is_of_first_members(self.files.read(name), config) for name in data):
+            if any(_is_of_first_members(self.files.view(name), config) for name in data):
                 reason = f"has a member's files, but `{_OBSERVED}` marks it as an observer's copy. Give those files their own directory"
                 raise ConfigurationError(reason, file=self.place)
             for name in data:
@@ -205,11 +215,6 @@ class Disk:
         """The records that earlier incarnations persisted, oldest first. The disk keeps no reference to them."""
         records, self._store.records = self._store.records, ()
         return records
-
-    @property
-    def is_compacting(self) -> bool:
-        """Whether a checkpoint is being written, or waits for free space. Its records are in memory until then."""
-        return self._store.is_held or self._postponed is not None
 
     @property
     def found(self) -> int:
@@ -309,9 +314,13 @@ class Disk:
         ballast = self.ballast
         ballast.look()
         if self._postponed is not None and not self._store.pending and self._has_space_for(self._postponed[1]):
-            (compaction, _), self._postponed = self._postponed, None
-            compaction.lacks_space = False
-            self._begin_compaction(loop, compaction)
+            compaction, _ = self._postponed
+            if compaction.stream is None:
+                self._postponed, compaction.lacks_space = None, False
+                self._begin_compaction(loop, compaction)
+            else:  # its records are gone
+                compaction.stream.needs_retry = True
+                self.on_full()
         elif ballast.is_tight or ballast.room_bytes is not None or (ballast.is_full and monotonic_ns() >= self._ask_due_ns):
             self._ask_due_ns = monotonic_ns() + _ASK_NS
             self.on_full()
@@ -343,7 +352,7 @@ class Disk:
                 timer.cancel()
 
 
-def _is_of_first_members(content: bytes, config: ClusterConfig) -> bool:
+def _is_of_first_members(content: Content, config: ClusterConfig) -> bool:
     """Whether a member of the first epoch has written this file. Observers and later members name the `cluster_digest` instead."""
     with suppress(BadHeader, OtherVersion):
         return config.epoch is None and decode_header(content).identity.cluster in (config.data_digest(), config.former_data_digest())

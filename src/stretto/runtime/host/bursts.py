@@ -282,6 +282,10 @@ class Bursts:
         assert disk is not None
         if gathering_ns := disk.gathering_ns:
             self._gather(gathering_ns)
+        self.sync_now()
+
+    def sync_now(self) -> None:
+        """Like `sync`, but take no further input first. So the node itself may call this."""
         if self.wire.stopped:
             return
         self.syncs = True

@@ -145,14 +145,13 @@ def _evict_results(usage: Usage, results: Any) -> Usage:
 
 
 def _checkpoint_bytes(host: NodeHost, replica: Any, allocated_bytes: int) -> int:
-    """The further memory that a checkpoint needs: for a disk, all its chunks are held until they are written.
+    """The further memory that a checkpoint on disk needs. That of a service is streamed; a plain state machine is copied whole.
 
-    `allocated_bytes`: the memory of the state, the log, large results and such chunks. The state is no larger when it is encoded.
+    `allocated_bytes`: the memory of the state, the log and large results. The state is no larger when it is encoded.
     """
-    if host.disk is None:
+    if host.disk is None or replica.state.is_large:
         return 0
     log = replica.state.log
     allocated_bytes -= log.size - log.size_at(log.start) + replica.results.evictable_bytes
     last_size: int = replica.state.checkpoints.size
-    held: int = replica.reader.held_bytes + (last_size if host.disk.is_compacting else 0)
-    return max(0, min(allocated_bytes - held, last_size + max(last_size, _UNMEASURED_BYTES)) - held)
+    return max(0, min(allocated_bytes, last_size + max(last_size, _UNMEASURED_BYTES)))

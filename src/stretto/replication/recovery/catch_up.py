@@ -1,0 +1,55 @@
+"""Bounds on the memory of a replica that replays its log, or executes fetched entries."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from stretto.core.node import Message
+from stretto.replication.messages import StoredChunk
+from stretto.replication.rsm.state import TRIMMED_LOG_BYTES, ReplicatedState
+
+_OPERATION_BYTES = 512
+"""The memory of a logged operation besides its own bytes and the data that it has replaced, roughly."""
+
+
+def with_whole_checkpoints(records: Sequence[Message]) -> Iterator[Message]:
+    """Yield the records, with each checkpoint's chunks together in the place of its last one. Leave out those of interrupted transfers.
+
+    So the state can be discarded at a first chunk. A second iteration reads the chunks, and none is held.
+    """
+    second, consumed, first = iter(records), 0, 0
+    for index, record in enumerate(records):
+        if isinstance(record, StoredChunk):
+            if not record.place:
+                first = index
+            if record.following is not None:
+                continue
+            yield from (chunk for chunk in islice(second, first - consumed, index - consumed) if isinstance(chunk, StoredChunk))
+            first = consumed = index
+        yield record
+
+
+class LogTrimmer:
+    """Trims the log and its undo data during one long call, in which the host cannot measure the free memory."""
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self._state = state
+        self._first = state.committed
+        self._due_bytes = self._total_bytes() + TRIMMED_LOG_BYTES
+
+    def _total_bytes(self) -> int:
+        state = self._state
+        return state.log.size + state.checkpoints.total_replaced + _OPERATION_BYTES * state.operations
+
+    def on_commit(self) -> None:
+        """Trim if enough has been executed since the last time."""
+        total_bytes, state = self._total_bytes(), self._state
+        if total_bytes < self._due_bytes:
+            return
+        self._due_bytes = total_bytes + TRIMMED_LOG_BYTES
+        superseded = state.checkpoint
+        state.trim_log()
+        if superseded is not None and superseded.is_read and superseded.position > self._first:  # the disk still needs a checkpoint
+            for checkpoint in (state.checkpoint or superseded, *state.checkpoints.uncommitted):
+                checkpoint.is_read = True
