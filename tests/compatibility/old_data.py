@@ -33,6 +33,13 @@ CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
 
+def unpacked(archive, folder):
+    with tarfile.open(DATA / archive) as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 has it
+        files.extractall(folder)
+    return folder
+
+
 def contents():
     """What the store has in the end: all keys with their values."""
     values = {b"key-%03d" % number: b"value %d " % number * 3 for number in range(100) if number != 50}

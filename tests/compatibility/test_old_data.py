@@ -1,14 +1,13 @@
 """What clusters of earlier commits have on disk opens whole, and goes on. The code of those commits made the archives, by `old_data.py`."""
 
 import shutil
-import tarfile
 from contextlib import ExitStack, contextmanager, suppress
 
 import msgspec
 import old_batteries
 import old_shop
 import pytest
-from old_data import CHECKPOINT_OPERATIONS, COMMITS, DATA, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents
+from old_data import CHECKPOINT_OPERATIONS, COMMITS, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents, unpacked
 from old_payments import Payments
 from old_service import Everything
 
@@ -18,13 +17,6 @@ from stretto.cli.main import run
 from stretto.redis.store import RedisStore
 from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
-
-
-def unpacked(archive, folder):
-    with tarfile.open(DATA / archive) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 has it
-        files.extractall(folder)
-    return folder
 
 
 def recordings(name):
