@@ -20,13 +20,14 @@ PROCESS_WORKERS ?= $(shell expr 2 '*' $(WORKERS))
 PYTEST := -m pytest --dist loadgroup --max-worker-restart 0 --timeout 600
 QUICK := not thorough and (smoke or not processes)
 RELEASE := release and thorough
+MEMORY_TESTS := tests/runtime/test_memory_errors.py
 
-.PHONY: demo test test-thorough test-processes test-release release-check lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
+.PHONY: demo test test-thorough test-processes test-release test-extensions release-check lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
 
 demo: $(BIN)/stretto
 	$(BIN)/stretto demo
 
-# These four targets run each test once; CONTRIBUTING.md describes the marks.
+# These five targets run each test once; CONTRIBUTING.md describes the marks.
 test: setup
 	$(BIN)/python $(PYTEST) -n $(WORKERS) $(OPTIONS)
 
@@ -37,10 +38,14 @@ test-processes: setup
 	$(BIN)/python $(PYTEST) -n $(PROCESS_WORKERS) --thorough -m 'processes and not ($(QUICK)) and not ($(RELEASE))' $(OPTIONS)
 
 test-release: setup
-	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m '$(RELEASE)' $(OPTIONS)
+	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m '$(RELEASE)' --ignore $(MEMORY_TESTS) $(OPTIONS)
+
+# The C extensions under AddressSanitizer and UBSan, and a million calls that must leak nothing.
+test-extensions: setup
+	$(BIN)/python $(PYTEST) --thorough -m '$(RELEASE)' $(MEMORY_TESTS) $(OPTIONS)
 
 release-check:
-	.ci/run coverage test-release
+	.ci/run coverage test-release test-extensions
 
 lint: setup
 	$(BIN)/ruff check $(CODE) $(SCRIPTS)

@@ -1,21 +1,30 @@
-"""The C extensions under an address sanitiser, which ends a process that reads or writes where it must not."""
+"""The C extensions make no invalid access, have no undefined behaviour, and leak nothing."""
 
 from __future__ import annotations
 
+import gc
+import multiprocessing
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
 from pathlib import Path
+from random import Random
 
 import pytest
 
 import stretto
+from hosting import local_config
+from stretto.apps.kv import KeyValueStore
+from stretto.core.config import Limits
+from support.configurations import with_keys
 
 SOURCE = Path(stretto.__file__).parent
 EXTENSIONS = [str(file.relative_to(SOURCE).with_suffix("")) for file in sorted(SOURCE.rglob("*.c"))]
 TESTS = (
+    "protocols/test_lone_calls.py",
     "replication/test_normal_case.py",
     "runtime/net/test_mmsg.py",
     "runtime/system/test_loop.py",
@@ -26,8 +35,9 @@ TESTS = (
 
 @pytest.mark.thorough
 @pytest.mark.own_python
-def test_no_datagram_causes_an_out_of_bounds_access(tmp_path):
-    """Every kind of bad datagram is in these tests."""
+@pytest.mark.parametrize("selection", [pytest.param([], id="quick"), pytest.param(["--thorough"], id="all", marks=pytest.mark.release)])
+def test_extensions_pass_their_tests_under_sanitisers(tmp_path, selection):
+    """AddressSanitizer and UBSan. Every kind of bad datagram is in these tests."""
     compiler = shutil.which("gcc")
     include = Path(sysconfig.get_paths()["include"])
     if compiler is None or not (include / "Python.h").exists():
@@ -53,6 +63,55 @@ def test_no_datagram_causes_an_out_of_bounds_access(tmp_path):
     loaded = subprocess.run([sys.executable, "-c", where], env=environment, capture_output=True, text=True, check=True).stdout
     assert loaded == f"{copy}/runtime/host/_io_loop{suffix} True\n"
     tests = [str(Path(__file__).parents[1] / name) for name in TESTS]
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *selection, *tests]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout[-4_000:] + done.stderr[-4_000:]
+
+
+def memory_in_use():
+    """The blocks of Python's allocator, and the resident bytes, which include those of C libraries."""
+    gc.collect()
+    return sys.getallocatedblocks(), int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+@pytest.mark.release
+@pytest.mark.thorough
+@pytest.mark.processes
+@pytest.mark.timeout(3_600)
+def test_a_million_calls_leak_nothing(processes, tmp_path):
+    """A blocking caller with keys and replicas on disk use every extension. One leaked object in 200 calls would show."""
+    random, reports = Random(1), multiprocessing.SimpleQueue()
+    config = with_keys(local_config(3, protocol="adaptive", durability="disk", limits=Limits(checkpoint_operations=200)), tmp_path)
+    replicas = processes(config, lambda: signal.signal(signal.SIGURG, lambda *_: reports.put(memory_in_use()))).children
+
+    def call(count):
+        for _ in range(count):
+            key, choice = b"%d" % random.randrange(50), random.random()
+            if choice < 0.9:
+                cluster.call(KeyValueStore.get, key)
+            else:
+                cluster.call(KeyValueStore.put, key, random.randbytes(random.randrange(40)))
+            if choice < 0.01:  # this takes the Python path, so the client's normal case closes and opens
+                cluster.start(KeyValueStore.increment, b"n").result()
+
+    def sample():
+        call(300)
+        figures = [*memory_in_use()]
+        for replica in replicas:
+            os.kill(replica.pid, signal.SIGURG)
+            figures += reports.get()
+        return figures
+
+    def lowest_figures():
+        """The log grows and shrinks between checkpoints."""
+        return [min(series) for series in zip(*(sample() for _ in range(10)), strict=True)]
+
+    with stretto.connect(config) as cluster:
+        call(20_000)
+        before = lowest_figures()
+        call(1_000_000)
+        growth = [after - earlier for earlier, after in zip(before, lowest_figures(), strict=True)]
+    blocks, resident_bytes = growth[::2], growth[1::2]
+    print(f"growth of the client and each replica: {blocks} blocks, {resident_bytes} bytes")
+    assert max(blocks) < 5_000
+    assert max(resident_bytes) < 8 << 20
