@@ -19,7 +19,8 @@ Outcome: TypeAlias = bytes | StrettoError
 MAX_UNREAD_BYTES = 96 << 20
 """The results that may wait for their reader. Further ones are dropped, which needs far larger results than the pipeline has had so far."""
 _WINDOW_BYTES = 16 << 20
-_WINDOW_CALLS = 4_096
+_WINDOW_CALLS = MAX_UNREAD_BYTES // 65_536
+"""So results of up to 64 KiB are never dropped."""
 _CHUNK_BYTES = 1 << 18
 
 

@@ -128,7 +128,7 @@ class Pool:
     def _avoid_stalled(self) -> None:
         """A hedged call must not follow its first attempt to a frozen gateway."""
         for channel, since_s in self._lease_calls.copy().items():
-            if monotonic() - since_s > _STALLED_S and self._lease_calls.pop(channel, None):
+            if monotonic() - since_s > _STALLED_S and self._lease_calls.pop(channel, None) is not None:
                 self._fail_over(channel)
 
     def _fail_over(self, silent: Channel) -> None:

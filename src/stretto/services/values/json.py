@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 import warnings
 from collections.abc import Callable
+from functools import cached_property
 from math import inf
 from typing import Any, NamedTuple, Self, get_type_hints
 
 import msgspec
 from msgspec import inspect
 
+from stretto.services.values.declared import has_fields
 from stretto.services.values.json_scan import Scan
 from stretto.services.values.models import ModelUnion, adapt, dec_hook, dump_hook, is_model
 from stretto.services.values.validation import instance_adapter, mentions_pydantic, model_adapter, needs_msgspec
@@ -22,6 +24,7 @@ _MAX_REASONS = 10
 """The most of pydantic's errors that a message lists."""
 
 _parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+_dump = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 class UnknownField(msgspec.ValidationError):
@@ -41,6 +44,7 @@ class JsonType:
         """The TypeAdapter, if the whole annotation is pydantic's."""
         self._constraints: Any = None
         self._info = inspect.type_info(self.declared)
+        self._is_plain = not mentions_pydantic(annotation) and not has_fields(self.declared)
         if mentions_pydantic(annotation):
             from pydantic import TypeAdapter
 
@@ -52,16 +56,23 @@ class JsonType:
             except ImportError as error:  # EmailStr needs a further package
                 warnings.warn(f"the constraints of {annotation} are not checked: {error}", stacklevel=1)
 
+    @cached_property
+    def _decode(self) -> Callable[[bytes], Any]:
+        """Made when it is needed: some types of results have no JSON decoder."""
+        return msgspec.json.Decoder(self.declared, dec_hook=_decode_custom).decode
+
     def from_json(self, text: bytes, max_bytes: float = inf) -> Any:
         """Raises msgspec.DecodeError if the text does not fit, and RequestTooLarge if its records cannot be encoded in `max_bytes`."""
         try:
+            if self._is_plain:
+                return self._decode(text)
             scan = Scan(max_bytes)
             data = scan.visit(_parse(text), self._info)
             if scan.has_quoted:
                 text = msgspec.json.encode(data)
             if self.adapter is not None:
                 return self._checked(_validated(self.adapter.validate_json, text), scan)
-            return self._checked(msgspec.json.decode(text, type=self.declared, dec_hook=_decode_custom), scan)
+            return self._checked(self._decode(text), scan)
         except (UnicodeDecodeError, RecursionError) as error:
             raise msgspec.DecodeError(str(error)) from None
 
@@ -128,7 +139,7 @@ def _validated(validate: Callable[[Any], Any], data: Any) -> Any:
 
 def to_json(value: Any) -> str:
     """Encode a result or an event. A float that is not finite is Infinity or NaN, as Python and jq read it; msgspec would write null."""
-    return json.dumps(_with_text_keys(msgspec.to_builtins(value, enc_hook=_serialize)), ensure_ascii=False, separators=(",", ":"))
+    return _dump(_with_text_keys(msgspec.to_builtins(value, enc_hook=_serialize)))
 
 
 def _serialize(value: Any) -> Any:
