@@ -20,7 +20,7 @@ from pydantic import BaseModel, Field, create_model
 
 from stretto import Cell, List, Map, OperationFailed, OutOfMemory, Service, SortedMap, combine, operation, query
 from stretto.services.service import ServiceCodec, newest
-from stretto.services.values.json import JsonType, to_json
+from stretto.services.values.json import JsonType, UnknownField, to_json
 from stretto.testing import check_service, local
 
 K = TypeVar("K")
@@ -261,7 +261,7 @@ def test_json_uses_validators_and_aliases():
     assert json.loads(to_json(users)) == [{"id": str(users[0].id), "userName": "Dr Ada", "pet": {"kind": "dog"}, "tags": []}]
     with pytest.raises(msgspec.ValidationError, match="age: Input should be greater"):
         JsonType(User).from_json(b'{"userName": "a", "age": 1}')
-    with pytest.raises(msgspec.ValidationError, match="no field 'tag'"):
+    with pytest.raises(UnknownField, match="no field 'tag'"):
         JsonType(User).from_json(b'{"userName": "a", "tag": []}')
 
 

@@ -27,7 +27,7 @@ _parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 _dump = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
-class UnknownField(msgspec.ValidationError):
+class UnknownField(Exception):
     """An argument has a field that its type would drop."""
 
 
@@ -46,14 +46,14 @@ class JsonType:
         self._info = inspect.type_info(self.declared)
         self._is_plain = not mentions_pydantic(annotation) and not has_fields(self.declared)
         if mentions_pydantic(annotation):
-            from pydantic import TypeAdapter
-
             try:
+                from pydantic import TypeAdapter
+
                 if needs_msgspec(annotation):
                     self._constraints = instance_adapter(annotation)
                 else:
                     self.adapter = TypeAdapter(annotation)
-            except ImportError as error:  # EmailStr needs a further package
+            except ImportError as error:  # of pydantic for annotated_types, or of the package behind EmailStr
                 warnings.warn(f"the constraints of {annotation} are not checked: {error}", stacklevel=1)
 
     @cached_property
@@ -62,7 +62,7 @@ class JsonType:
         return msgspec.json.Decoder(self.declared, dec_hook=_decode_custom).decode
 
     def from_json(self, text: bytes, max_bytes: float = inf) -> Any:
-        """Raises msgspec.DecodeError if the text does not fit, and RequestTooLarge if its records cannot be encoded in `max_bytes`."""
+        """Raises msgspec.DecodeError or UnknownField if the text does not fit, and RequestTooLarge if its records exceed `max_bytes`."""
         try:
             if self._is_plain:
                 return self._decode(text)
@@ -77,7 +77,7 @@ class JsonType:
             raise msgspec.DecodeError(str(error)) from None
 
     def from_literal(self, data: Any) -> Any:
-        """Convert a parsed literal of Python or JSON. Raises msgspec.ValidationError if it does not fit."""
+        """Convert a parsed literal of Python or JSON. Raises msgspec.ValidationError or UnknownField if it does not fit."""
         scan = Scan()
         scan.visit(data, self._info)
         if self.adapter is None:

@@ -6,7 +6,6 @@ import dataclasses
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import cache, partial, reduce
-from importlib.util import find_spec
 from operator import or_
 from types import UnionType
 from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints
@@ -22,7 +21,7 @@ _OTHER_JSON = (bytes, bytearray, memoryview, timedelta, Any, list, tuple, dict)
 
 def mentions_pydantic(annotation: Any) -> bool:
     """Whether any part of an annotation is a model, type or constraint of pydantic."""
-    return any(map(_is_of_pydantic, _parts(annotation))) and find_spec("pydantic") is not None
+    return any(map(_is_of_pydantic, _parts(annotation)))
 
 
 def needs_msgspec(annotation: Any) -> bool:
