@@ -188,7 +188,7 @@ class _Workers:
         )
         servers.place_leader()
         pids = [*(process.pid for process in servers.processes), *self._pids.get(name, ())]
-        with self._site.window(pids, saturates=name in self._pids and not schedule.rate), servers.counting(series.counts):
+        with self._site.window(pids, saturates=self._load.writers > 1 and not schedule.rate), servers.counting(series.counts):
             for host, pid in writers:
                 host.send("relay", pid, request)
             replies = [host.receive(schedule.warm_up_s + schedule.seconds) for host, _ in writers]
@@ -234,7 +234,7 @@ def measure(
             for number in range(schedule.rounds):
                 on_round(f"{load}, {network['network']}, {call}: round {number + 1} of {schedule.rounds}")
                 order = sorted(random.sample(list(systems), len(systems)), key=lambda name: name not in PEERS)
-                if 0 < len(PEERS.keys() & order) < len(order):
+                if 0 < len(PEERS.keys() & order) < len(order) and not site.is_ahead:
                     time.sleep(_QUIESCENCE_S)  # or Stretto's heartbeats would take CPU time from the peers
                 for name in order:
                     workers.window(name, schedule, series[name])

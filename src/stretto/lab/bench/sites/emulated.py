@@ -83,6 +83,7 @@ class Emulated(Site):
     """Three servers, and a host for each of up to eight `clients`. The same processes are measured on each of the `networks`."""
 
     def __init__(self, stack: ExitStack, networks: Sequence[Network], clients: int) -> None:
+        self.is_ahead = may_go_ahead()
         self._networks = networks
         self._namespaces = Namespaces(stack, ADDRESSES[: SERVERS + clients])
         self._namespaces.connect(networks[0])
@@ -106,4 +107,4 @@ class Emulated(Site):
 
     def facts(self) -> dict[str, Any]:
         """`ahead`: whether the windows had real-time priority."""
-        return {"ahead": may_go_ahead()}
+        return {"ahead": self.is_ahead}

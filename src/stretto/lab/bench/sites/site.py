@@ -17,6 +17,8 @@ class Site:
     """Connects to its hosts. Every system has its leader on the first of the `servers`."""
 
     is_loopback = False
+    is_ahead = False
+    """Whether a `window` goes ahead of all other work."""
     is_private = True
     """Whether other machines cannot reach the hosts. If they can, servers need credentials."""
 
