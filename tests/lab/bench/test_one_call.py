@@ -39,6 +39,7 @@ def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypa
         assert 0 < figures["p50_us"] <= figures["p90_us"]
         assert min(figures["caller_cpu_us"], figures["server_cpu_us"]) > 0
         assert list(figures["ratio_to"]) == names[:index]
+    assert 0 <= found["variants"]["put"]["fast_path_share"] <= 1
     assert found["measured_on"]["optimised"] == is_optimised()
     wait_for(lambda: alive(tmp_path) == [], "all processes end")
 

@@ -97,6 +97,14 @@ def test_cluster_wide_events_are_counted_once() -> None:
     assert figures["ignored_messages"] == {"late": 3, "new": 2}
 
 
+def test_the_fast_path_share_covers_all_leaders() -> None:
+    seen = measurement([client_run([1])])
+    assert figures_of(Plan(seconds=2), CONFIG, seen)["fast_path_share"] is None
+    seen.after[0].update(last_position=90, delayed_requests=20)
+    seen.after[1].update(last_position=100, delayed_requests=5)
+    assert figures_of(Plan(seconds=2), CONFIG, seen)["fast_path_share"] == 0.75
+
+
 def test_failures_are_reported_by_kind() -> None:
     assert figures_of(Plan(seconds=2), CONFIG, measurement([client_run([1])]))["failures"] == {"RequestTimeout": 2}
 

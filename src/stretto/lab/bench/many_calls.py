@@ -11,7 +11,7 @@ from stretto.lab.bench.against import Side, alternately, paired
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.plan import KV, NULL, SERVICES
-from stretto.lab.bench.windows import Variant, ahead, calling, cluster_of, may_go_ahead
+from stretto.lab.bench.windows import Variant, ahead, calling, cluster_of, fast_path_share, may_go_ahead
 
 CALLS = 20_000
 """The calls of a window: as many as lie between two checkpoints, so that each window has one."""
@@ -54,9 +54,10 @@ def compare(sides: tuple[Side, Side], pairs: int, progress: Progress, profile: P
 def _measure(name: str, row: Row, sides: tuple[Side, Side], pairs: int, progress: Progress, samples: Path | None) -> dict[str, Any]:
     with ExitStack() as stack:
         progress("starting", None)
-        variants = []
+        variants, files = [], []
         for side in sides:
             file, servers = cluster_of(stack, name, side, "--service", SERVICES[row.operation], "--durability", row.durability)
+            files.append(file)
             variants.append(calling(stack, name, "many", f"{row.callers}:{row.operation}:{file}", servers, side))
         processes = [process for variant in variants for process in variant.processes]
 
@@ -67,6 +68,7 @@ def _measure(name: str, row: Row, sides: tuple[Side, Side], pairs: int, progress
         measure_pair = alternately(*(partial(window, variant) for variant in variants))
         measure_pair(0)  # to warm up
         figures: dict[str, Any] = paired(measure_pair, pairs, progress)["figures"]
+        figures["fast_path_share"] = dict(zip(("this", "other"), map(fast_path_share, files), strict=True))
         if samples is not None:
             progress("sampling", None)
             totals = {figure: values["this"] for figure, values in figures.items()}

@@ -15,7 +15,7 @@ from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.sites.site import Loopback
-from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, wait_until_ready
+from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, fast_path_share, may_go_ahead, wait_until_ready
 from stretto.lab.support.children import child
 from stretto.runtime.net.ports import free_ports
 
@@ -45,13 +45,6 @@ def _redis(stack: ExitStack) -> Variant:
     return calling(stack, "SET of one Redis", "set", str(redis.target["port"]), [process.pid for process in redis.processes])
 
 
-def _store(stack: ExitStack, name: str, side: Side, *, awaits: bool) -> list[Variant]:
-    """A cluster that runs the code of `side`, and a caller that does too. `awaits`: and a second one, with asyncio."""
-    file, servers = cluster_of(stack, name, side)
-    callers = {name: "put"} | ({f"await {name}": "await"} if awaits else {})
-    return [calling(stack, called, what, file, servers, side) for called, what in callers.items()]
-
-
 def has_redis() -> bool:
     """Whether redis-server and redis-py are installed."""
     return peers.missing("redis") is None
@@ -66,8 +59,12 @@ def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile
         calm = Calm(stack) if may_go_ahead() else None
         progress("starting what is compared", 0)
         variants = [_echo(stack), *([_redis(stack)] if has_redis() else [])]
+        files = {}
         for index, (name, side) in enumerate(sides.items()):
-            variants += _store(stack, name, side, awaits=index == 0)
+            files[name], servers = cluster_of(stack, name, side)
+            variants.append(calling(stack, name, "put", files[name], servers, side))
+            if index == 0:
+                variants.append(calling(stack, f"await {name}", "await", files[name], servers, side))
         processes = [process for variant in variants for process in variant.processes]
         taken: dict[str, Windows] = {variant.name: [] for variant in variants}
         for number in range(-_WARM_UP, windows):
@@ -76,6 +73,8 @@ def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile
                 for variant in variants[:: 1 if number % 2 else -1]:
                     taken[variant.name].append(_window(variant, calm))
         figures = _figures({name: all_windows[_WARM_UP:] for name, all_windows in taken.items()})
+        for name, file in files.items():
+            figures[name]["fast_path_share"] = fast_path_share(file)
         if profile is not None:
             for index, variant in enumerate(variants):
                 progress(f"sampling {variant.name}", index / len(variants))

@@ -13,6 +13,7 @@ replica_collections    how often the garbage collector ran in each replica
 fsyncs_per_op          with `bytes_persisted_per_op` and `fsync_us`: the work of each replica's disk
 datagrams_per_op       sent by clients and replicas; a multicast counts once
 view_changes           with `reconciliations` and `repairs`: the greatest count of any replica; `rolled_back_operations` is a sum
+fast_path_share        for `adaptive`: the share of the logged requests that took one round trip
 failures               calls that ended without a result, by error
 latency_floor_us       with --floor: the median time of a bare echo, see `latency_floor`
 kill                   with --kill: `gap_ms` is the longest time without a result after the kill; latency and throughput are those of
@@ -148,7 +149,10 @@ def _work(replicas: Sequence[_Rates], clients: Sequence[_Rates], operations: int
 def _events(replicas: Sequence[_Rates], clients: Sequence[_Rates], seconds: float) -> Figures:
     """Counts of the protocol's departures from its normal case."""
     reconciliations = _max_increase(replicas, "reconciliations")
+    logged = max((replica.increase("last_position") for replica in replicas if "delayed_requests" in replica.after), default=0)
+    delayed = sum(replica.increase("delayed_requests") for replica in replicas)  # each counts while it leads
     return {
+        "fast_path_share": max(0.0, 1 - delayed / logged) if logged else None,
         "view_changes": _max_increase(replicas, "view_changes"),
         "reconciliations": reconciliations,
         "reconciliations_per_s": reconciliations / seconds,

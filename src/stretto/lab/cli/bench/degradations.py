@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.cli.output import Progress, print_table
-from stretto.lab.cli.bench.measurement import OF_CALLERS, OF_CLUSTER, Measurement, Options, config_of, number, plan_of
+from stretto.lab.cli.bench.measurement import OF_CALLERS, OF_CLUSTER, Measurement, Options, config_of, number, percent, plan_of
 
 
 def _check(options: Options) -> None:
@@ -37,6 +37,7 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
         "of baseline": number(figures["of_fair"], 2),
         **syncs,
         **{f"{name} ms": number(latency[name] and latency[name] / 1e3, 1) for name in ("p50", "p99")},
+        "fast path": percent(figures["fast_path_share"]),
         "views": figures["reconciliations"],
         "retransmissions": number(figures["retransmissions"]),
         "failed calls": number(sum(figures["failures"].values())),

@@ -6,7 +6,7 @@ from typing import Any
 
 from stretto.cli.output import Progress, print_table
 from stretto.core.errors import ConfigurationError
-from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, print_conditions, print_parts
+from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, percent, print_conditions, print_parts
 
 _SHOWN = {
     "calls_s": ("calls/s", 0),
@@ -39,6 +39,8 @@ def _show(found: dict[str, Any]) -> None:
             for name, (heading, digits) in _SHOWN.items()
         ]
     )
+    shares = {row: figures["fast_path_share"] for row, figures in found["rows"].items()}
+    print_table([{"fast path": row, "this": percent(share["this"]), "other": percent(share["other"])} for row, share in shares.items()])
     print_parts(found["rows"])
     print_conditions(found)
 

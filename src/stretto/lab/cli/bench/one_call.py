@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from stretto.cli.output import Progress, print_table
-from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, print_conditions, print_parts
+from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, percent, print_conditions, print_parts
 
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
@@ -33,6 +33,7 @@ def _show(found: dict[str, Any]) -> None:
                 "": name,
                 "p50 us": number(figures["p50_us"], 1),
                 "p90 us": number(figures["p90_us"], 1),
+                "fast path": percent(figures.get("fast_path_share")),
                 "CPU us: caller": number(figures["caller_cpu_us"], 1),
                 "each server": number(figures["server_cpu_us"], 1),
                 **{f"of {other}": number(figures["ratio_to"].get(other), 2) for other in others},

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from stretto.cli.output import Progress, echo, print_facts, print_table
 from stretto.core.errors import ConfigurationError
-from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, count, number, plan_of
+from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, count, number, percent, plan_of
 
 if TYPE_CHECKING:
     from stretto.lab.bench.sites.hosts_file import HostsFile
@@ -116,12 +116,12 @@ def _cells(row: dict[str, Any], *, is_open_loop: bool) -> dict[str, str]:
         "calls/s": number(row["calls_s"]),
         "p50 us": number(row["latency_us"]["p50"]),
         "p99 us": number(row["latency_us"]["p99"]),
-        "fast path": _percent(row["fast_path_share"], 0),
+        "fast path": percent(row["fast_path_share"]),
     }
     if is_loopback := row["network"] == "loopback":
         cells |= {"CPU us: caller": number(row["caller_cpu_us"], 1), "each server": number(row["server_cpu_us"], 1)}
     else:
-        cells |= {"reordered": _percent(row["reordered_share"], 2), "leader CPU us": number(row["leader_cpu_us"])}
+        cells |= {"reordered": percent(row["reordered_share"], 2), "leader CPU us": number(row["leader_cpu_us"])}
     if is_loopback and not is_open_loop:
         return cells | {"throughput relative to this row (95%)": _ratio(row["ratio"])}
     return cells | {"p50 relative to this row (95%)": _ratio(row["latency_ratio"])}
@@ -140,10 +140,6 @@ def _facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "warning", f"the leader changed during a window of {', '.join(disturbed)}; the machines may be too busy"
     for name, machine in found.get("hosts", {"machine": found["measured_on"]}).items():
         yield name, f"{count(machine['cores'], 'core')}, {machine['python']}"
-
-
-def _percent(share: float | None, digits: int) -> str:
-    return "-" if share is None else f"{share:.{digits}%}"
 
 
 def _ratio(ratio: dict[str, Any] | None) -> str:

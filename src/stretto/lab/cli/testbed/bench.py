@@ -93,6 +93,7 @@ def _brief(row: dict[str, Any]) -> dict[str, Any]:
         "operations/s": f"{row['throughput_ops_s']:,.0f}" if fine else row["error"],
         "p50 us": _number(row["latency_us"]["p50"]) if fine else None,
         "p99 us": _number(row["latency_us"]["p99"]) if fine else None,
+        "fast path": f"{row['fast_path_share']:.0%}" if row.get("fast_path_share") is not None else None,
         "reconciliations/s": f"{row['reconciliations_per_s']:.1f}" if fine else None,
         "rolled back": f"{row['rolled_back_operations'] / max(row['operations'], 1):.2%}" if fine else None,
         "view changes": row["view_changes"] if fine else None,
