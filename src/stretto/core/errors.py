@@ -52,6 +52,7 @@ rest belong to the packages that raise them.
     │   ├── LoadFailure                  a measuring client failed: there is no measurement
     │   ├── Stalled                      a simulated measurement completed no operation: there is no measurement
     │   ├── NoNetwork                    the machine does not allow such network namespaces
+    │   ├── RequestFailed                a host of a benchmark could not do what it was asked
     │   ├── NoDisk                       the machine does not allow such a mount
     │   ├── TestbedFailure               a testbed could not be made, found or changed
     │   ├── TrafficFailure               senders or receivers on a testbed failed: there is no measurement

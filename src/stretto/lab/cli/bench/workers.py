@@ -44,7 +44,7 @@ def _loads(options: Options) -> list[Load]:
 
 
 def _names(options: Options, option: str, choices: Collection[str], default: Sequence[str] = ()) -> Sequence[str]:
-    if options[option] is None:
+    if option not in options["given"]:
         return default
     names = [name.strip() for name in options[option].split(",")]
     for name in names:
