@@ -1,17 +1,31 @@
 #!/usr/bin/env bash
-# Measures every figure of performance.md, and draws its picture. Run it as root on an idle machine.
+# Measures every figure of performance.md, and draws its pictures. Run it as root on an idle machine.
 # It needs what .ci/run installs: Redis, etcd and its client, perf, and the packages of tests/redis/node.
 set -u
 cd "$(dirname "$0")" || exit
 trap 'exit 130' INT
 profiles=$(mktemp -d)
-trap 'rm -r "$profiles"' EXIT
+delays=$(mktemp)
+trap 'rm -r "$profiles" "$delays"' EXIT
 status=0
 
 run() {
     echo "\$ stretto $*"
     stretto "$@" || status=1
 }
+
+eight=(--workers 8 --rate 400 --pairs 6)
+writes=("${eight[@]}" --calls put)
+others=multipaxos-unbatched,redis-wait,etcd
+run bench "${eight[@]}" --delay-ms 1
+stretto bench "${writes[@]}" --delay-ms 0,0.25,1,2 --pairs 3 --systems stretto,unicast,$others,echo --json | tee "$delays"
+python pictures/latency.py "$delays" pictures/latency.svg || status=1
+run bench --workers 1 --pairs 6 --calls put --delay-ms 1 --systems stretto,$others
+run bench "${writes[@]}" --pairs 3 --systems stretto,$others
+run bench "${writes[@]}" --delay-ms 0.25,1 --durability disk --systems stretto,multipaxos,redis-wait,etcd
+run bench "${writes[@]}" --network zones --systems unicast,$others
+run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
+run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
 
 run bench --workers 1,4,16,48 --systems stretto,redis-wait,redis --pairs 7
 run bench --workers 16 --systems stretto,etcd --durability disk --pairs 7
