@@ -98,7 +98,7 @@ def test_foreign_results_file_is_refused(tmp_path: Path) -> None:
     RowFile(tmp_path, fresh=True).close()
 
 
-@pytest.mark.thorough
+@pytest.mark.processes
 def test_every_point_of_every_experiment_makes_sense_and_can_be_repeated() -> None:
     from stretto.lab.reproduction import experiments
     from stretto.lab.reproduction.experiment import protocols
@@ -109,7 +109,7 @@ def test_every_point_of_every_experiment_makes_sense_and_can_be_repeated() -> No
         for name in experiments.NAMES:
             found = list(experiments.experiment(name).points(scope))
             assert len({key_of(name, point, "") for point in found}) == len(found)
-            assert found or name == "testbed"  # which needs more than every machine has, and more time than a quick run
+            assert found or name in ("measured", "testbed")  # not every machine can run these
             for point in found:
                 assert point.command().startswith("stretto ")
                 assert point.expected_s() > 0
@@ -123,7 +123,7 @@ def test_estimated_duration_is_within_the_budget() -> None:
     from stretto.lab.reproduction import experiments
     from stretto.lab.reproduction.experiment import protocols
 
-    for quick, max_s in ((True, 310), (False, 3_900)):
+    for quick, max_s in ((True, 380), (False, 4_100)):
         scope = Scope(quick, 1, COSTS, protocols())
         jobs = [runner.Job(name, "", point) for name in experiments.NAMES for point in experiments.experiment(name).points(scope)]
         assert runner.Plan({}, jobs).expected_s(1.0, 2) < max_s

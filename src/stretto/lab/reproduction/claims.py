@@ -175,6 +175,8 @@ class Claim:
     rule: Rule
     find: Callable[[Rows], Finding]
     quoted: bool = False
+    simulated: str | None = None
+    """For a measurement: the name of the claim that examines the same statement by simulation."""
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ import msgspec
 from stretto import catalog
 from stretto.core.config import Order
 from stretto.lab.bench.simulated import measure_simulated
+from stretto.lab.bench.sites.networks import Network
 from stretto.lab.packets.experiment import Setting
 from stretto.lab.reproduction.alternation import measure_alternation
 from stretto.lab.reproduction.clock_faults import measure_clock_fault
@@ -25,6 +26,7 @@ _ALTERNATING_OPS_S = 12_000
 _CALLS_A_SECOND = 5_500
 """About how many operations a session completes per second while copies of a multicast arrive up to 50 us apart."""
 
+_WINDOW_S, _WARM_UP_S = 0.5, 0.1
 _TESTBED = "reproduce"
 _CLIENT_HOSTS, _SESSIONS_ON_TESTBED = 3, 12
 _S_PER_OPERATION = 1.8e-5
@@ -252,6 +254,38 @@ class Real(Point, frozen=True, tag="real"):
         return self.seconds + self.warm_up_s + 1 + 0.2 * self.client_processes
 
 
+class AcrossNetwork(Point, frozen=True, tag="across-network"):
+    """Writes of real processes across an emulated network. The fields are options of `stretto bench --workers`."""
+
+    network: Network
+    systems: tuple[str, ...]
+    workers: int
+    rounds: int
+    rate: float | None = None
+
+    alone = True
+
+    def run(self) -> Figures:
+        """The figures of each system by its name; see `stretto.lab.bench.series`."""
+        from stretto.lab.bench.writes import Load, Schedule, compare
+
+        schedule = Schedule(rounds=self.rounds, warm_up_s=_WARM_UP_S, seconds=_WINDOW_S, rate=self.rate)
+        found = compare(self.systems, [Load(self.workers, "processes")], "memory", None, schedule, _silent, [self.network])
+        wanted = ("calls", "calls_s", "latency_us", "leader_cpu_us", "reordered_share", "reconciliations", "ratio", "latency_ratio")
+        return {row["system"]: {name: row[name] for name in wanted if row[name] is not None} for row in found["rows"]}
+
+    def command(self) -> str:
+        """The benchmark with these options. Only the experiment itself holds multicasts back."""
+        if self.network.late_share:
+            return "stretto reproduce --only measured"
+        words = f"stretto bench --workers {self.workers} --network {self.network.name} --delay-ms {self.network.delay_ms:g} --calls put"
+        return f"{words} --systems {','.join(self.systems)} --pairs {self.rounds}" + (f" --rate {self.rate:g}" if self.rate else "")
+
+    def expected_s(self) -> float:
+        """The windows, and the start of the processes."""
+        return len(self.systems) * (1.5 + self.rounds * (_WARM_UP_S + _WINDOW_S)) + 0.3 * self.workers
+
+
 class SwitchedOrdering(Point, frozen=True, tag="switched-ordering"):
     """Multicasts over the switches of a testbed, and the same multicasts in the model."""
 
@@ -327,7 +361,7 @@ class Switched(Point, frozen=True, tag="switched"):
         return self.seconds + 7
 
 
-AnyPoint = Simulated | Reconciling | Alternating | ClockFault | Transacting | Ordering | Real | SwitchedOrdering | Switched
+AnyPoint = Simulated | Reconciling | Alternating | ClockFault | Transacting | Ordering | Real | AcrossNetwork | SwitchedOrdering | Switched
 
 
 def _expected_s(spec: SimulationSpec) -> float:

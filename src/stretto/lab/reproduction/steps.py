@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,8 @@ from stretto.lab.calibration import costs
 from stretto.lab.calibration.costs import ROLES, CostFile
 from stretto.lab.calibration.fit import calibrate
 from stretto.lab.calibration.loads import loads_of, sample_all
-from stretto.lab.reproduction.claims import judge
+from stretto.lab.reproduction.charts import Table
+from stretto.lab.reproduction.claims import Verdict, judge
 from stretto.lab.reproduction.experiment import Experiment, Scope
 from stretto.lab.reproduction.report import Chapter, Run, page, results
 from stretto.lab.reproduction.rows import RowFile, Rows, to_csv
@@ -61,7 +63,19 @@ def chapters_of(experiments: Sequence[Experiment], plan: Plan, file: RowFile) ->
         rows = Rows(file.by_key[key] for key in plan.keys[experiment.name] if key in file.by_key)
         shown = [one for one in experiment.show(rows.good()) if one is not None]
         chapters.append(Chapter(experiment, rows, shown, [judge(claim, rows) for claim in experiment.claims]))
-    return chapters
+    verdicts = {verdict.claim.name: verdict for chapter in chapters for verdict in chapter.verdicts}
+    return [_beside_simulation(chapter, verdicts) for chapter in chapters]
+
+
+def _beside_simulation(chapter: Chapter, verdicts: Mapping[str, Verdict]) -> Chapter:
+    """Begin a chapter with a table of its figures that the run has simulated too."""
+    rows = tuple(
+        (measured.claim.number, verdicts[measured.claim.simulated].ours, measured.ours)
+        for measured in chapter.verdicts
+        if measured.claim.simulated in verdicts
+    )
+    table = Table(f"{chapter.experiment.name}-beside", "Beside the simulation", ("paper", "simulated", "real processes"), rows)
+    return replace(chapter, shown=[table, *chapter.shown]) if rows else chapter
 
 
 def described(command: str, scope: Scope, found: CostFile, costs_from: str, machine: dict[str, Any]) -> Run:

@@ -9,6 +9,7 @@ from stretto.lab.reproduction.experiment import Experiment
 
 NAMES = (
     "argument",
+    "measured",
     "comparison",
     "load",
     "disorder",
