@@ -33,9 +33,6 @@ REPRODUCED, PARTLY, NOT = Outcome.REPRODUCED, Outcome.PARTLY, Outcome.NOT
         (Near(1e-3, 3, 10), 0.5, NOT),
         (Near(1e-3, 3, 10), float("inf"), NOT),
         (Near(1e-3, 3, 10), 0.0, NOT),
-        (Near(1e-3, 3, 10, more_is_better=True), 0.0028, REPRODUCED),
-        (Near(1e-3, 3, 10, more_is_better=True), 0.5, Outcome.BETTER),
-        (Near(1e-3, 3, 10, more_is_better=True), 1e-5, NOT),
         (Explained(AtLeast(2.6)), 2.6, Outcome.EXPLAINED),
         (Explained(AtLeast(2.6)), 2.0, PARTLY),
     ],
@@ -48,7 +45,6 @@ def test_rule_description_includes_its_bounds() -> None:
     assert AtLeast(2.6).words == "reproduced from 2.34 on, partly if above 1.05, else not"
     assert AtMost(0.6).words == "reproduced up to 0.66, partly if below 0.95, else not"
     assert "factor of 3 of 0.001, partly within 10" in Near(1e-3, 3, 10).words
-    assert "better above" in Near(1e-3, 3, 10, more_is_better=True).words
     assert Explained(AtLeast(2.6)).words.startswith("explained from 2.34 on")
 
 

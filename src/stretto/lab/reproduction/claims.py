@@ -19,7 +19,6 @@ class Outcome(Enum):
 
     REPRODUCED = "reproduced"
     EXPLAINED = "explained"
-    BETTER = "better"
     PARTLY = "partly"
     NOT = "not reproduced"
     OPEN = "not examined"
@@ -80,28 +79,21 @@ class AtMost:
 
 @dataclass(frozen=True)
 class Near:
-    """The figure of the claim must be met within `factor`, up or down; the claim is partly reproduced within `wide`.
-
-    `more_is_better`: whether a figure that is too high improves on the claim.
-    """
+    """The figure of the claim must be met within `factor`, up or down; the claim is partly reproduced within `wide`."""
 
     claimed: float
     factor: float
     wide: float
-    more_is_better: bool = False
 
     def judge(self, ours: float) -> Outcome:
         off = max(ours / self.claimed, self.claimed / ours) if ours > 0 else float("inf")
         if off <= self.factor:
             return Outcome.REPRODUCED
-        if self.more_is_better and ours > self.claimed:
-            return Outcome.BETTER
         return Outcome.PARTLY if off <= self.wide else Outcome.NOT
 
     @property
     def words(self) -> str:
-        better = "better above, " if self.more_is_better else ""
-        return f"reproduced within a factor of {self.factor:g} of {self.claimed:.3g}, {better}partly within {self.wide:g}, else not"
+        return f"reproduced within a factor of {self.factor:g} of {self.claimed:.3g}, partly within {self.wide:g}, else not"
 
 
 @dataclass(frozen=True)

@@ -44,7 +44,7 @@ report runs.</p>
 """
 _VERDICTS = """
 <p>For each claim, one number of ours is compared with its figure by a rule: at least, at most, or near. “Reproduced” means that the
-figure is met; “explained”, that it is met with a number that was taken from the paper's own results; “better”, that ours improves on it;
+figure is met; “explained”, that it is met with a number that was taken from the paper's own results;
 “partly”, that the direction is right and the figure is not met; “not reproduced”, that the direction is wrong too;
 “not examined”, that a protocol is missing or its points gave no result.</p>
 """
