@@ -23,11 +23,13 @@ PACKAGE = ROOT / "src" / "stretto"
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 
 
-def test_the_figures_of_the_readme_are_those_of_the_page_on_performance():
-    performance = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
-    figures = re.findall(r"\| ([\d,.]+(?: to [\d,.]+)?) ", README)
+@pytest.mark.parametrize(("section", "first_column", "page"), [("Speed", 1, "performance.md"), ("The paper", 2, "lab/reproduce.md")])
+def test_figures_of_the_readme_are_those_of_the_manual(section, first_column, page):
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    rows = README.partition(f"## {section}\n")[2].partition("---|\n")[2].partition("\n\n")[0].splitlines()
+    figures = [cell.strip(" \\*") for row in rows for cell in row.strip("|").split("|")[first_column:]]
     assert len(figures) >= 4
-    assert [figure for figure in figures if f"| {figure} |" not in performance] == []
+    assert [figure for figure in figures if f"| {figure} " not in text] == []
 
 
 def generated(page):
