@@ -152,6 +152,7 @@ def test_events_stream_and_resume(gateway):
 
 
 def test_reader_resumes_from_a_heartbeat_without_a_gap_or_repetition(gateway):
+    gateway.call("order", {"item": {"name": "other"}})  # opens a session, so the next log entry has the events
     with gateway.open("GET", "/events?topic=rare") as response:
         last_id = read_position(response)
     gateway.call("announce", {"topic": "rare", "first": 0, "count": 2})

@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-from typing import Annotated, Literal, NamedTuple, NewType, NotRequired, TypedDict
+from typing import Annotated, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import msgspec
 import pydantic
@@ -14,6 +14,12 @@ from pydantic import AfterValidator, AwareDatetime, BaseModel, Field, PlainSeria
 from stretto import RequestTooLarge
 from stretto.gateway.schemas import Schemas
 from stretto.services.values.json import JsonType
+
+T = TypeVar("T")
+
+
+class Page(msgspec.Struct, Generic[T]):
+    items: list[T]
 
 
 @dataclass
@@ -76,6 +82,7 @@ class Catalog(msgspec.Struct):
         (Annotated[int, Field(gt=0)] | None, "%d"),
         (NewType("Cents", PositiveInt), "%d"),
         (dict[str, list[PositiveInt]], '{"a":[%d]}'),
+        (Page[PositiveInt], '{"items":[%d]}'),
         (Plain, '{"cents":%d}'),
         (Checked, '{"cents":%d}'),
         (Signed, '{"cents":%d,"signature":"/w=="}'),
@@ -103,6 +110,7 @@ def test_literal_of_the_shell_is_checked(annotation, literal):
 
 def test_bytes_outside_models_are_base64_despite_constraints():
     assert JsonType(Annotated[bytes, Field(max_length=1)]).from_json(b'"/w=="') == b"\xff"
+    assert JsonType(pydantic.Base64Bytes).from_json(b'"/w=="') == b"\xff"
     assert JsonType(list[Signed]).from_json(b'[{"cents":1,"signature":"/w=="},{"cents":2}]') == [Signed(1, b"\xff"), Signed(2)]
 
 

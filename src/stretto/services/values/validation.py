@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import cache, partial, reduce
 from operator import or_
 from types import UnionType
-from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NotRequired, Required, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -99,33 +99,33 @@ def instance_adapter(annotation: Any) -> Any:
 
 
 def _for_instances(annotation: Any) -> Any:
-    """Replace each record by a check of its class and fields. Models have been validated while they were decoded."""
-    from pydantic import AfterValidator
+    """Replace each record by a check of its class and fields. Decoding has dealt with models, their unions, and base64."""
+    from pydantic import AfterValidator, EncodedBytes
 
     annotation = _resolved(annotation)
     origin, arguments = get_origin(annotation), get_args(annotation)
     kind: Any = origin or annotation
     if origin is Annotated:
-        metadata = [each for each in arguments[1:] if not getattr(each, "discriminator", None)]
+        metadata = [each for each in arguments[1:] if not (isinstance(each, EncodedBytes) or getattr(each, "discriminator", None))]
         return Annotated[(_for_instances(arguments[0]), *metadata, None)]
     if is_model(kind):
         return Any
     if _fields(kind):
-        return Annotated[Any, AfterValidator(partial(_validate_record, kind))]
+        return Annotated[Any, AfterValidator(partial(_validate_record, kind, arguments))]
     if not arguments or origin is Literal:
         return annotation
     generic: Any = Union if origin is UnionType else origin
     return generic[tuple(map(_for_instances, arguments))]
 
 
-def _validate_record(kind: Any, record: Any) -> Any:
+def _validate_record(kind: Any, arguments: tuple[Any, ...], record: Any) -> Any:
     if not isinstance(record, dict if issubclass(kind, dict) else kind):  # it is another member of a union
         raise ValueError(f"expected {kind.__name__}")
-    return _record_validator(kind)(record)
+    return _record_validator(kind, arguments)(record)
 
 
 @cache
-def _record_validator(kind: Any) -> Callable[[Any], Any]:
+def _record_validator(kind: Any, arguments: tuple[Any, ...]) -> Callable[[Any], Any]:
     from pydantic import TypeAdapter
     from typing_extensions import TypedDict  # pydantic requires it, and refuses that of Python 3.11
 
@@ -133,7 +133,9 @@ def _record_validator(kind: Any) -> Callable[[Any], Any]:
         aliases = {name: field.validation_alias for name, field in kind.__pydantic_fields__.items()}
         names = {name: alias if isinstance(alias, str) else name for name, alias in aliases.items()}
         return lambda record: kind(**{alias: value for name, alias in names.items() if not _is_field_info(value := getattr(record, name))})
-    fields = {name: _for_instances(hint) for name, hint in _fields(kind).items() if mentions_pydantic(hint)}
+    variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
+    hints = {name: _substituted(hint, variables) for name, hint in _fields(kind).items()}
+    fields = {name: _for_instances(hint) for name, hint in hints.items() if mentions_pydantic(hint)}
     shape = TypedDict(kind.__name__, fields, total=False)  # type: ignore[misc]
     shape.__pydantic_config__ = {"arbitrary_types_allowed": True, "populate_by_name": True}  # type: ignore[attr-defined]
     adapter: Any = TypeAdapter(shape)
@@ -150,6 +152,14 @@ def _record_validator(kind: Any) -> Callable[[Any], Any]:
         return record
 
     return validate
+
+
+def _substituted(hint: Any, variables: dict[Any, Any]) -> Any:
+    """The type of a generic record's field, given the record's type arguments."""
+    if isinstance(hint, TypeVar):
+        return variables.get(hint, Any)
+    parameters = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return hint[tuple(variables.get(each, Any) for each in parameters)] if parameters else hint
 
 
 def _is_field_info(value: Any) -> bool:
