@@ -4,9 +4,9 @@ from contextlib import suppress
 
 import pytest
 
-from stretto import Cell, List, Map, OutOfMemory, Service, SortedSet, operation
+from stretto import Cell, List, Map, OutOfMemory, Service, SortedSet, combine, operation
 from stretto.apps.kv import KeyValueStore
-from stretto.batteries import Locks, Queues
+from stretto.batteries import Locks, Queues, RateLimits, Records, locks
 from stretto.core.state_machine import OUT_OF_MEMORY
 from stretto.services.growth import growth_of, size_of
 from stretto.services.service import ServiceCodec, newest
@@ -97,3 +97,58 @@ def test_transactions_can_finish_and_delete():
     call("prepare_transaction", "fourth", "other", {}, {"a": None})
     call("finish_transaction", "fourth", True)
     assert call("read_items", ["a"])[0].value is None
+
+
+Shop = combine(Queues, Records, RateLimits, Locks)
+
+
+@pytest.mark.parametrize(("cluster_version", "left"), [(1, (310, 10, 10)), (2, (300, 0, 0))])
+def test_refused_calls_remove_expired_items_behind_live_ones(cluster_version, left):
+    machine, call = start(Shop)
+    for number in range(300):
+        call("write_record", f"a{number}", b"")
+    for number in range(10):
+        call("write_record", f"b{number}", b"", None, 100)
+        call("take_tokens", f"b{number}", 1, 100)
+        call("acquire_lock", f"b{number}", 100)
+    machine.set_cluster_version(cluster_version)
+    machine.set_memory_alarm(True)
+    shop, before = machine.service, machine.snapshot()
+    outcomes = [machine.execute(ServiceCodec(Shop).encode("put_job", ("mail", b"x")), 10**9, 0) for _ in range(3)]
+    assert (len(shop.records), len(shop.buckets), len(shop.lock_leases)) == left
+    assert not shop.jobs_ready
+    for result, undo in reversed(outcomes):
+        assert result == OUT_OF_MEMORY
+        machine.undo(undo)
+    assert machine.snapshot() == before
+
+
+class Guarded(Locks):
+    def __init__(self) -> None:
+        super().__init__()
+        self.notes = List[str]()
+
+    @operation
+    def lock_and_note(self) -> None:
+        self.acquire_lock("notes", 100)
+        self.notes.append("")
+
+
+def test_alarm_admits_a_bounded_number_of_small_leases_and_nothing_beside_them(monkeypatch):
+    monkeypatch.setattr(locks, "_MAX_ALARM_LEASES", 40)
+    machine, call = start(Guarded)
+    machine.set_memory_alarm(True)
+    for refused in ("lock_and_note",), ("acquire_lock", "x" * 600, 100):
+        with pytest.raises(OutOfMemory):
+            call(*refused)
+    assert all(call("acquire_lock", f"customer {number}", 100)[0] for number in range(40))
+    with pytest.raises(OutOfMemory):
+        call("acquire_lock", "one more", 100)
+
+
+def test_alarm_refuses_every_new_lease_at_cluster_version_1():
+    machine, call = start(Locks)
+    machine.set_cluster_version(1)
+    machine.set_memory_alarm(True)
+    with pytest.raises(OutOfMemory):
+        call("acquire_lock", "a", 100)

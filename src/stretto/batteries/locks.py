@@ -27,13 +27,14 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
 from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
 from stretto.batteries.lease_calls import AsyncGrant, Grant, now, origin_of, origin_of_async
-from stretto.batteries.sweeping import EVERY, sweep
+from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
 from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.batteries.watches import changes_of
 from stretto.client.async_cluster import AsyncCluster
@@ -41,6 +42,7 @@ from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
+from stretto.services.growth import growth_of
 from stretto.services.service import Service, operation, query
 
 SHORTEST_TTL_MS, LONGEST_TTL_MS = 100, 86_400_000
@@ -48,6 +50,8 @@ MAX_PERMITS = 1_000
 LONGEST_VALUE = 200
 TAKEN = 1
 """The value of the event that a lock has gained a holder. Callers that wait for a free permit ignore it."""
+_MAX_ALARM_LEASES, _MAX_ALARM_BYTES = 4_096, 512
+"""During a memory alarm, workers may need locks to drain a queue. So there may be this many leases, and a new one may have this size."""
 _MAX_BOUND = 1 << 62
 _AGAIN_S = 0.001
 _YIELD_S = 0.05
@@ -99,6 +103,7 @@ class Locks(Service):
         self.lock_tokens = Cell[int](0)
         self.lock_leases = SortedMap[tuple[str, int], Lease]()  # by name and token
         self.leases_swept = Cell[tuple[str, int] | None](None)
+        sweep_during_alarms(self, self.lock_leases, self.leases_swept, attrgetter("ends_ns"))
 
     @operation
     def acquire_lock(self, name: str, ttl_ms: int, places: int = 1, value: str = "") -> tuple[int, int]:
@@ -121,12 +126,17 @@ class Locks(Service):
             lasting = [lease for _, lease in leases if lease.ends_ns > now_ns]
             if lasting and len(lasting) >= min(places, *(lease.places for lease in lasting)):
                 return 0, _lasts_ms(lasting, now_ns)
+        context = self.__stretto_context__
+        first_step = len(context.journal)
         token = self.lock_tokens.value + 1
         self.lock_tokens.value = token
         self.lock_leases[name, token] = Lease(now_ns + ttl_ms * 1_000_000, places, value)
         self.publish(changes_of(Locks.lock_holders, name), TAKEN)
         if token % EVERY == 0:
             sweep(self.lock_leases, self.leases_swept, lambda lease: lease.ends_ns <= now_ns)
+        if context.memory_alarm and context.cluster_version >= 2 and len(self.lock_leases) <= _MAX_ALARM_LEASES:
+            # `allow_growth` would also exempt the rest of an operation that calls this method.
+            context.allowed_bytes += min(max(0, growth_of(context.journal[first_step:])), _MAX_ALARM_BYTES)
         return token, ttl_ms
 
     @operation

@@ -8,7 +8,7 @@ A bucket is stored as the time at which it is full again. So a full bucket, whic
 
 from __future__ import annotations
 
-from stretto.batteries.sweeping import EVERY, sweep
+from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
 from stretto.core.errors import ApplicationError
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation
@@ -28,6 +28,7 @@ class RateLimits(Service):
     def __init__(self) -> None:
         self.buckets = SortedMap[str, int]()  # when each is full again
         self.buckets_swept = Cell[str | None](None)
+        sweep_during_alarms(self, self.buckets, self.buckets_swept, int)
 
     @operation
     def take_tokens(self, bucket: str, size: int, refill_ms: int, count: int = 1) -> int:

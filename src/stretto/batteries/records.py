@@ -8,11 +8,12 @@ for config in watch(cluster, Records.present_record, "config"): ...            #
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from stretto.batteries.sweeping import EVERY, sweep
+from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
 from stretto.batteries.watches import changes_of
 from stretto.core.errors import ApplicationError
 from stretto.moved import functions_of
@@ -48,6 +49,7 @@ class Records(Service):
         self.record_versions = Cell[int](0)
         self.records = SortedMap[str, Record]()
         self.records_swept = Cell[str | None](None)
+        sweep_during_alarms(self, self.records, self.records_swept, attrgetter("ends_ns"))
 
     @operation
     def write_record(self, key: str, value: bytes, expected: int | None = None, ttl_ms: int | None = None) -> int:

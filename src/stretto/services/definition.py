@@ -82,6 +82,7 @@ class ServiceContext:
     """The journal of a service, and the time and randomness of the running operation."""
 
     __slots__ = (
+        "allowed_bytes",
         "asked_for_more",
         "cluster_version",
         "containers",
@@ -95,6 +96,7 @@ class ServiceContext:
         "may_grow",
         "memory_alarm",
         "random",
+        "sweeps",
         "time_ns",
     )
 
@@ -113,6 +115,8 @@ class ServiceContext:
         self.cluster_version = 1  # the machine sets it after the service's `__init__`, whose effects must not depend on it
         self.memory_alarm = False
         self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
+        self.allowed_bytes = 0  # by how much it may grow the state otherwise; reset likewise
+        self.sweeps: list[Callable[[int], None]] = []  # each removes some items that have expired by a time; run after a refusal
 
 
 class Service:

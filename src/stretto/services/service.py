@@ -46,13 +46,22 @@ _WEIGHED = 8
 
 
 def _run_without_growth(run: Runner, service: Service, call: Any) -> bytes:
-    """Run a method during a memory alarm. Raises OutOfMemory if it has grown the state."""
+    """Run a method during a memory alarm. It is undone, and fails with OutOfMemory, if it has grown the state.
+
+    Additions are what removes expired items. So a refused one still does that, or a state that has expired would keep the alarm up.
+    """
     context = service.__stretto_context__
-    context.may_grow = False
+    context.may_grow, context.allowed_bytes = False, 0
     result = run(service, call)
-    if not context.may_grow and growth_of(context.journal) > 0:
+    if context.may_grow or growth_of(context.journal) <= context.allowed_bytes:
+        return result
+    if context.cluster_version < 2 or context.time_ns is None:
         raise OutOfMemory
-    return result
+    roll_back(context.journal[::-1])
+    context.journal.clear()
+    for sweep in context.sweeps:
+        sweep(context.time_ns)
+    return OUT_OF_MEMORY
 
 
 class ServiceMachine:
