@@ -142,6 +142,16 @@ NOT_IN_SNAPSHOT = {
     "QueueDelay._ended_ns": STATISTIC,
     "QueueDelay._last_delay_ns": STATISTIC,
     "PendingRequests._current": "an index of the requests",
+    **dict.fromkeys(
+        (
+            "PendingRequests._memory",
+            "PendingRequests._operations",
+            "CheckpointReader._initial_churn_bytes",
+            "MemoryAlarm._fitting_churn_bytes",
+        ),
+        "counts only under a memory limit, and a search has none",
+    ),
+    "ResultFetcher._backlog_bytes": FETCHES,
     "PendingRequests._bytes": "the size of the requests",
     "ResultFetcher.waiting": FETCHES,
     "ResultFetcher._asked_bytes": FETCHES,

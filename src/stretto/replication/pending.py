@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from stretto.core.memory import MemoryBudget
 from stretto.core.node import Address
 from stretto.replication.messages import Request
 from stretto.replication.rsm.sessions import identity, slot
@@ -12,20 +13,24 @@ from stretto.replication.rsm.sessions import identity, slot
 MAX_BYTES = 33_554_432
 """The bytes of operations in pending requests at which no further request is kept."""
 
+_REQUEST_BYTES, _OPERATION_BYTES = 512, 48
+"""The memory of a pending request, and of each operation besides its own bytes, roughly."""
+
 
 class PendingRequests:
     """At most `limit` requests in the order of their arrival, each once. Requests that were rolled back may exceed the limits.
 
-    `accept` is called with a request that need not wait any more.
+    `accept` is called with a request that need not wait any more. `memory` limits the requests further.
     """
 
-    def __init__(self, limit: int, accept: Callable[[Request], None]) -> None:
+    def __init__(self, limit: int, accept: Callable[[Request], None], memory: MemoryBudget | None = None) -> None:
         self.accept = accept
+        self._memory = memory or MemoryBudget()
         self._requests: OrderedDict[tuple[int, int], Request] = OrderedDict()
         self._current: dict[Address, dict[tuple[int, int], Request]] = {}
         """By client, the newest request of each session slot, in the order of arrival."""
         self._limit = limit
-        self._bytes = 0
+        self._bytes = self._operations = 0
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -43,7 +48,9 @@ class PendingRequests:
     def add(self, request: Request) -> bool:
         """Keep a request. Returns False if the queue is full."""
         if request not in self:
-            if len(self._requests) >= self._limit or self._bytes >= MAX_BYTES:
+            count = len(self._requests)
+            held_bytes = self._bytes + _REQUEST_BYTES * count + _OPERATION_BYTES * self._operations
+            if count >= self._limit or self._bytes >= MAX_BYTES or held_bytes > self._memory.retention_bytes // 2:
                 return False
             self._append(request)
         return True
@@ -51,6 +58,7 @@ class PendingRequests:
     def _append(self, request: Request) -> None:
         self._requests[identity(request)] = request
         self._bytes += _size_of(request)
+        self._operations += len(request.operations)
         current, key = self._current.setdefault(request.client, {}), slot(request)
         if key not in current or current[key].number < request.number:
             current.pop(key, None)
@@ -61,6 +69,7 @@ class PendingRequests:
         if kept is None:
             return
         self._bytes -= _size_of(kept)
+        self._operations -= len(kept.operations)
         current = self._current.get(kept.client, {})
         if current.get(slot(kept)) is kept:
             del current[slot(kept)]
@@ -71,7 +80,7 @@ class PendingRequests:
         requests = list(self)
         self._requests.clear()
         self._current.clear()
-        self._bytes = 0
+        self._bytes = self._operations = 0
         return requests
 
     def put_before(self, removed: Sequence[Request], placed: Iterable[Request]) -> None:

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 from stretto.core.membership import Membership
+from stretto.core.memory import MemoryBudget
 from stretto.core.node import Address, Message, Node
 
 
@@ -24,6 +25,7 @@ class RecordingPort:
     - `sent`: destination and message, in the order of sending;
     - `timers`: when each timer that is set is due, in nanoseconds, by its name. The test decides when `on_timer` is called;
     - `records`: what was persisted, after the last `compact`;
+    - `memory`: unlimited, until the test changes its fields;
     - `reports`: event and details;
     - `stopped`: the reason that the node gave when it stopped itself, or None.
     """
@@ -32,6 +34,7 @@ class RecordingPort:
         self.address = address
         self.durable = durable
         self.random = Random(seed)
+        self.memory = MemoryBudget()
         self.sent: list[tuple[Address, Message]] = []
         self.timers: dict[str, int] = {}
         self.records: list[Message] = []

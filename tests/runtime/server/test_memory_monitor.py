@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from stretto.catalog import protocol
+from stretto.core.memory import MemoryBudget
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.core.results import reference_to
 from stretto.core.state_machine import NullMachine
@@ -60,7 +61,7 @@ def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
 
 
 def test_unused_address_space_does_not_enlarge_the_reserve():
-    assert usage_of(Limit("", 2_060 * MB, 2_000 * MB, is_virtual=True), 40 * MB, Heap(), 0).free_reserves == 3
+    assert usage_of(Limit("", 2_060 * MB, 2_000 * MB, is_virtual=True), 40 * MB, Heap(), 0).reserve_bytes == 25 * MB
 
 
 @pytest.mark.parametrize(("used", "is_enough"), [(910, True), (990, False)])
@@ -85,31 +86,44 @@ def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, d
     monkeypatch.setattr(memory_monitor, "measure_heap", Heap)
     monkeypatch.setattr(memory_monitor, "process_size", lambda: ProcessSize(0, 0, size * MB))
     monitor = MemoryMonitor(Cgroups(tmp_path))
-    host = SimpleNamespace(disk=disk, set_timer=lambda name, delay_ns: timers[-1].append(name))
+    host = SimpleNamespace(disk=disk, memory=MemoryBudget(), set_timer=lambda name, delay_ns: timers[-1].append(name))
     state = SimpleNamespace(
         log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size),
         checkpoints=SimpleNamespace(size=400 * MB),
         is_large=is_service,
+        arrival=None,
+        churn_bytes=0,
     )
-    results = SimpleNamespace(evictable_bytes=0, evict=lambda wanted_bytes: None)
+    results = SimpleNamespace(held_bytes=0)
     for size in sizes:
         cgroups_in(tmp_path, "0::/", {"memory.max": 1_000 * MB, "memory.current": size * MB})
-        state.log.size += MB
+        state.churn_bytes += MB
         timers.append([])
         monitor.poll(host, SimpleNamespace(state=state, results=results))
     assert timers == [[], [TRIM_LOG], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG]]
     assert monitor.metrics() == {"memory_limit_bytes": 1_000 * MB, "memory_used_bytes": 840 * MB}
 
 
-@pytest.mark.parametrize(("unused", "kept", "is_low"), [(30, 10, False), (15, 10, False), (11, 6, True), (1, 2, True)])
-def test_results_of_reads_stay_while_they_fit_and_raise_no_alarm(tmp_path, monkeypatch, unused, kept, is_low):
+@pytest.mark.parametrize(("unused", "kept", "is_low"), [(30, 10, False), (20, 10, False), (16, 6, False), (1, 2, True)])
+@pytest.mark.parametrize("changed", [False, True])
+def test_large_results_stay_while_they_fit_and_raise_no_alarm(tmp_path, monkeypatch, changed, unused, kept, is_low):
     monkeypatch.setattr(memory_monitor, "measure_heap", Heap)
     monkeypatch.setattr(memory_monitor, "process_size", lambda: ProcessSize(0, 0, 50 * MB))
     replica, timers = Stage(protocol("unreplicated"), 1, NullMachine).replicas[0], []
     for result in (bytes([number]) * MB for number in range(10)):
-        replica.results.keep(reference_to(result, changed=False), result)
+        replica.results.keep(reference_to(result, changed), result)
     monitor = MemoryMonitor(cgroups_in(tmp_path, "0::/", {"memory.max": 100 * MB, "memory.current": (100 - unused) * MB}))
-    monitor.poll(SimpleNamespace(disk=None, set_timer=lambda name, delay_ns: timers.append(name)), replica)
+    monitor.poll(SimpleNamespace(disk=None, memory=replica.port.memory, set_timer=lambda name, delay_ns: timers.append(name)), replica)
     for timer in timers:
         replica.on_timer(timer)
     assert (replica.metrics()["large_result_bytes"], MEMORY_LOW in timers) == (kept * MB, is_low)
+
+
+@pytest.mark.parametrize(("high", "maximum", "expected"), [(700, "max", 700), (700, 900, 700), (900, 800, 800), ("max", 800, 800)])
+def test_v2_takes_the_lower_of_memory_high_and_memory_max(tmp_path, high, maximum, expected):
+    assert figures(cgroups_in(tmp_path, "0::/", {"memory.high": high, "memory.max": maximum, "memory.current": 1})) == [(expected, 1)]
+
+
+def test_fragments_of_address_space_count_for_at_most_half():
+    heap = Heap(100 * MB, malloc_free_bytes=50 * MB, fragment_bytes=48 * MB)
+    assert usage_of(Limit("", 200 * MB, 195 * MB, is_virtual=True), 150 * MB, heap, 0).free_bytes == 14 * MB

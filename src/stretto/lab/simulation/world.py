@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from stretto.core.membership import Membership
+from stretto.core.memory import MemoryBudget
 from stretto.core.node import Address, Busy, Message, Node, Port
 from stretto.core.trace import Delivered, Dropped, Reported, Sent, TimerFired, Tracer, described
 from stretto.lab.simulation.network import GROUP, Deliver, Network
@@ -206,6 +207,7 @@ class Machine:
         self.address = address
         self.late_ns = 0
         self.room_bytes: int | None = None
+        self.memory = MemoryBudget()
         self.random = random
         self.node: Any = None
         self.crashed = False

@@ -56,7 +56,7 @@ class Forwarding(Part):
         config = shared.config
         self.pending = shared.pending
         self.lacking: frozenset[tuple[int, int]] = frozenset()
-        self.kept = PendingRequests(MAX_WATCHED, shared.pending.accept)
+        self.kept = PendingRequests(MAX_WATCHED, shared.pending.accept, self.memory)
         self.relayed: Relayed | None = None
         self._backoff = Backoff(config.timeouts.ns("sync_patience"))
         self._next_ns = self.port.now_ns

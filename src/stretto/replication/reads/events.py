@@ -31,7 +31,7 @@ from stretto.replication.records import EventHistory, Outcome
 from stretto.replication.rsm.effects import CommitBatch
 
 _KEPT_BYTES = 16_777_216
-"""The bytes of events that a replica keeps."""
+"""The bytes of events that a replica keeps, unless memory is scarce."""
 
 _EVENT_BYTES = 200
 """The bytes that an event takes besides its value."""
@@ -191,13 +191,13 @@ class Events(Part):
         for subscriber in self.subscribers.of_topics(latest) if self.subscribers else ():
             if self._send_events(subscriber, self.subscribers[subscriber]):
                 self.subscribers.discard(subscriber)
-        if self._bytes > _KEPT_BYTES:
-            self._drop_oldest()
+        if self._bytes > (max_bytes := min(_KEPT_BYTES, self.memory.retention_bytes // 2)):
+            self._drop_oldest(max_bytes)
 
-    def _drop_oldest(self) -> None:
+    def _drop_oldest(self, max_bytes: int) -> None:
         """Drop the oldest events down to three quarters of the limit, so that dropping is rare."""
         dropped = 0
-        while self._bytes > _KEPT_BYTES * 3 // 4:
+        while self._bytes > max_bytes * 3 // 4:
             self._bytes -= _size(self.history[dropped])
             dropped += 1
         self.start = self.history[dropped - 1][0]

@@ -11,7 +11,6 @@ again; any other call ends with `RequestTimeout`, even before its deadline.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Any
 
 from stretto.core.node import RECLAIMED, Address
@@ -22,8 +21,8 @@ from stretto.replication.part import Part, Shared
 _KEPT_BYTES = 33_554_432
 """The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
 
-_TRIMMED_BYTES = 2 << 20
-"""The bytes of repeatable results that `evict` keeps; at least two results."""
+_MIN_RESULTS = 2
+"""The number of results of each kind that stay however scarce memory is."""
 
 _BURST, _BURST_NS = 8, 10_000_000_000
 """The factor by which results that cannot be computed again may exceed their budget, and the least time for that, in nanoseconds."""
@@ -60,10 +59,11 @@ class LargeResults(Part):
         """Keep a result. Others are dropped for it, the oldest first."""
         changed = has_changed(reference)
         self._drop(reference)
-        self._kept[changed][reference] = result
+        self._kept[changed][reference] = bytes(memoryview(result))  # the encoder's buffer may be half as large again
         self._bytes[changed] += len(result)
         while self._bytes[changed] > self._limit * (_BURST if changed else 1):
             self._drop(next(iter(self._kept[changed])))
+        self.evict()
         self._watch_burst()
 
     def _watch_burst(self) -> None:
@@ -87,27 +87,23 @@ class LargeResults(Part):
             self.port.set_timer("expire", _BURST_NS)
 
     @property
-    def evictable_bytes(self) -> int:
-        """The bytes that `evict` can free."""
-        newest = sum(map(len, islice(reversed(self._kept[False].values()), 2)))
-        return max(0, self._bytes[False] - max(_TRIMMED_BYTES, newest))
+    def held_bytes(self) -> int:
+        """The bytes of all kept results."""
+        return self._bytes[False] + self._bytes[True]
 
-    def evict(self, wanted_bytes: int) -> None:
-        """Free this much by dropping the oldest repeatable results. A pipeline that has not fetched one yet loses it."""
-        target = self._bytes[False] - min(wanted_bytes, self.evictable_bytes)
-        while self._bytes[False] > target:
-            self._drop(next(iter(self._kept[False])))
-
-    def trim(self) -> None:
-        """Memory is scarce: let the results expire, unless some are about to."""
-        if not self._expiring:
-            self.expire()
+    def evict(self) -> None:
+        """Drop the oldest results beyond the retention budget. Repeatable ones go first, down to a quarter of it."""
+        budget = self.memory.retention_bytes
+        for changed, min_bytes in (False, budget // 4), (True, 0):
+            kept = self._kept[changed]
+            while self.held_bytes > budget and self._bytes[changed] > min_bytes and len(kept) > _MIN_RESULTS:
+                self._drop(next(iter(kept)))
 
     def _drop_expired(self) -> None:
-        before = sum(self._bytes.values())
+        before = self.held_bytes
         for reference in list(self._expiring):
             self._drop(reference)
-        self.port.report(RECLAIMED, result_bytes=before - sum(self._bytes.values()))
+        self.port.report(RECLAIMED, result_bytes=before - self.held_bytes)
 
     def _drop(self, reference: bytes) -> None:
         changed = has_changed(reference)
@@ -125,7 +121,7 @@ class LargeResults(Part):
         self.group.port.send(source, ResultReply(reference, result))
 
     def metrics(self) -> dict[str, Any]:
-        return {"large_result_bytes": sum(self._bytes.values())}
+        return {"large_result_bytes": self.held_bytes}
 
     def snapshot(self) -> Any:
         return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging), sorted(self._expiring)]

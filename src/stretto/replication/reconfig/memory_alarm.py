@@ -28,6 +28,9 @@ TICK_NS = 1_000_000_000
 QUIET_TICKS = 3
 """The ticks without a report after which the alarm is cleared. Unlike time, ticks do not accumulate while the leader is paused."""
 
+EXTRA_SESSIONS = 4_096
+"""The number of sessions by which the table may grow during an alarm. Further ones displace the least recently used."""
+
 
 class MemoryAlarm(Part):
     """The part of a replica that raises and clears the alarm. It does nothing for a state machine that cannot refuse growth."""
@@ -37,6 +40,7 @@ class MemoryAlarm(Part):
         self._results = results
         self._is_supported = isinstance(self.state.machine, AlarmMachine)
         self._ticks_left: int | None = None  # until the alarm may be cleared; None while the timer is not set
+        self._fitting_churn_bytes = self.state.churn_bytes  # when the readers of checkpoints were last seen to fit
         self.handlers = {MemoryLow: self.on_memory_low}
         self.timers = {MEMORY_LOW: self._report, TRIM_LOG: self._trim_log, "memory": self._tick}
 
@@ -46,9 +50,20 @@ class MemoryAlarm(Part):
             self._restart_countdown()
 
     def _trim_log(self) -> None:
+        self._results.evict()
         if self.group.status is Status.NORMAL:
+            self._limit_readers()
             self.state.trim_log()
-            self._results.trim()
+
+    def _limit_readers(self) -> None:
+        """Readers of checkpoints keep replaced values and entries alive. Make them start over if that goes on without spare memory."""
+        state, memory = self.state, self.memory
+        if memory.spare_bytes < 0 and state.is_large and state.checkpoints.readers:
+            if state.churn_bytes - self._fitting_churn_bytes <= memory.retention_bytes:
+                return
+            self.port.report("gives up a checkpoint for lack of memory")
+            state.checkpoints.release_all()
+        self._fitting_churn_bytes = state.churn_bytes
 
     def _report(self) -> None:
         if self.group.in_service:
@@ -81,7 +96,14 @@ class MemoryAlarm(Part):
         may_configure = group.is_leader and group.status is Status.NORMAL and not state.is_sealed and group.successor is None
         if may_configure and is_raised != state.configuration.memory_alarm:
             self.port.report("raises the memory alarm" if is_raised else "clears the memory alarm")
-            self.shared.want_view("configuration", configuration=replace(state.configuration, memory_alarm=is_raised))
+            wanted = replace(state.configuration, memory_alarm=is_raised, max_sessions=self._max_sessions(is_raised))
+            self.shared.want_view("configuration", configuration=wanted)
+
+    def _max_sessions(self, is_raised: bool) -> int:
+        present = self.state.configuration.max_sessions
+        if is_raised:
+            return min(present, len(self.state.sessions.records) + EXTRA_SESSIONS)
+        return max(present, self.shared.config.limits.max_sessions)
 
     def metrics(self) -> dict[str, Any]:
         return {"memory_alarm": int(self.state.configuration.memory_alarm)}

@@ -191,7 +191,7 @@ class Versions(Part):
             common["cluster_version"] = min(initial_cluster_version(self.group.first), *(said.known.cluster_version for said in reported))
         for name in _SETTINGS:
             values = {getattr(said.known, name) for said in reported}
-            if len(values) == 1:
+            if len(values) == 1 and not (name == "max_sessions" and present.memory_alarm):  # the alarm lowers that limit
                 common[name] = values.pop()
         return msgspec.structs.replace(present, version=version, **common)
 

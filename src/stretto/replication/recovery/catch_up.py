@@ -9,9 +9,6 @@ from stretto.core.node import Message
 from stretto.replication.messages import StoredChunk
 from stretto.replication.rsm.state import TRIMMED_LOG_BYTES, ReplicatedState
 
-_OPERATION_BYTES = 512
-"""The memory of a logged operation besides its own bytes and the data that it has replaced, roughly."""
-
 
 def with_whole_checkpoints(records: Sequence[Message]) -> Iterator[Message]:
     """Yield the records, with each checkpoint's chunks together in the place of its last one. Leave out those of interrupted transfers.
@@ -36,18 +33,14 @@ class LogTrimmer:
     def __init__(self, state: ReplicatedState) -> None:
         self._state = state
         self._first = state.committed
-        self._due_bytes = self._total_bytes() + TRIMMED_LOG_BYTES
-
-    def _total_bytes(self) -> int:
-        state = self._state
-        return state.log.size + state.checkpoints.total_replaced + _OPERATION_BYTES * state.operations
+        self._due_bytes = state.churn_bytes + TRIMMED_LOG_BYTES
 
     def on_commit(self) -> None:
         """Trim if enough has been executed since the last time."""
-        total_bytes, state = self._total_bytes(), self._state
-        if total_bytes < self._due_bytes:
+        state = self._state
+        if state.churn_bytes < self._due_bytes:
             return
-        self._due_bytes = total_bytes + TRIMMED_LOG_BYTES
+        self._due_bytes = state.churn_bytes + TRIMMED_LOG_BYTES
         superseded = state.checkpoint
         state.trim_log()
         if superseded is not None and superseded.is_read and superseded.position > self._first:  # the disk still needs a checkpoint

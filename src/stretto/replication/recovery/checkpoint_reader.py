@@ -11,6 +11,7 @@ from typing import Any
 from zlib import crc32
 
 from stretto.core.node import COMPACT_NOW
+from stretto.core.state_machine import SizedMachine
 from stretto.replication.part import Part, Shared
 from stretto.replication.recovery.checkpoint_writer import CheckpointWriter, Surroundings
 from stretto.replication.rsm.checkpoint import Checkpoint
@@ -28,6 +29,9 @@ _DISK_PAUSE_NS = 2_000_000
 
 _MAX_STEPS_NS = 20_000_000
 """The longest time for which a replica reads to make up for a late timer."""
+
+_MAX_URGENT_STEPS_NS = 100_000_000
+"""The longest time for which it reads while writes use up the retention budget."""
 
 
 class CheckpointReader(Part):
@@ -48,6 +52,7 @@ class CheckpointReader(Part):
         self.place = b""
         self.digest = 0
         self._size = 0
+        self._initial_churn_bytes = 0  # the state's `churn_bytes` when the reading began
         self._has_begun = False
         self.last_read = 0
         self.overdue = 0
@@ -81,6 +86,7 @@ class CheckpointReader(Part):
             return
         self.checkpoint, self._is_only_for_disk = checkpoint, not is_compared
         self.digest = self._size = 0
+        self._initial_churn_bytes = self.state.churn_bytes
         if self.port.durable:
             self._writer = CheckpointWriter(self.port, self.state, checkpoint.position, self._surroundings)
         self._go_on()
@@ -108,10 +114,21 @@ class CheckpointReader(Part):
     def _on_timer(self) -> None:
         """A busy replica fires a timer only once per time slice. Further steps make up for that, so that reading keeps its share."""
         began_ns, owed_ns = self.port.now_ns, min(self.port.late_ns // _SHARE, _MAX_STEPS_NS)
+        due_bytes = self._due_bytes()
         self._go_on()
-        # In virtual time, steps take no time.
-        while self.checkpoint is not None and not self._awaits_disk() and 0 < self.port.now_ns - began_ns < owed_ns:
+        while self.checkpoint is not None and not self._awaits_disk():
+            max_ns = _MAX_URGENT_STEPS_NS if self._size < due_bytes else owed_ns
+            if not 0 < self.port.now_ns - began_ns < max_ns:  # in virtual time, steps take no time
+                break
             self._go_on()
+
+    def _due_bytes(self) -> int:
+        """How much must have been read by now, to finish before the values that writes replace have filled the retention budget."""
+        state, budget = self.state, self.memory.retention_bytes
+        excess = state.churn_bytes - self._initial_churn_bytes - budget // 2
+        if excess <= 0 or not isinstance(state.machine, SizedMachine):
+            return 0
+        return max(state.checkpoints.size, state.machine.estimate_size()) * 2 * excess // budget
 
     def _awaits_disk(self) -> bool:
         return self._writer is not None and self._writer.is_full

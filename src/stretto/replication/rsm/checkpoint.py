@@ -244,6 +244,8 @@ class Arrival:
         self.sessions: list[tuple[int, SessionRecord]] = []
         self.machine = refill_of(machine)
         self.size = 0
+        self.held_bytes = 0
+        """The bytes of chunks that wait in memory beside the present state."""
         self._assembly = Assembly()
 
     def add(self, data: bytes, following: bytes | None) -> None:
@@ -278,6 +280,7 @@ class DeferredArrival(Arrival):
         self.size += len(data)
         if self._read_back is None or following is None:
             self._held.append((data, following))
+            self.held_bytes += len(data)
 
     def load(self) -> None:
         """Decode all chunks, once the last has been added. Raises msgspec.DecodeError if they do not fit this service."""

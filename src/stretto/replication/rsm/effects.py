@@ -23,6 +23,11 @@ from stretto.replication.rsm.sessions import SessionRecord, SessionTable, Sessio
 _MAX_OUTCOMES = 128
 """The number of positions whose outcomes are kept, besides the log's start."""
 
+_SAMPLED_ENTRIES = 8
+
+_CALL_BYTES = 96
+"""The memory of an operation and its result besides their own bytes, roughly."""
+
 _encode_results = msgspec.msgpack.Encoder().encode
 
 
@@ -74,6 +79,15 @@ class Effects:
             if len(known) > _MAX_OUTCOMES:
                 del known[1::2]  # thin out evenly: a replica that is behind asks about old positions
         return outcome
+
+    def mean_entry_bytes(self) -> int:
+        """Estimate the memory of an entry with its results. For small calls, that is many times their size in the log."""
+        log = self.log
+        sample = self.results[:: -(len(self.results) // _SAMPLED_ENTRIES + 1)]
+        if not sample:
+            return _CALL_BYTES
+        sampled_bytes = sum(_CALL_BYTES * len(results) + sum(map(len, results)) for results in sample if results)
+        return _CALL_BYTES + sampled_bytes // len(sample) + (log.size - log.size_at(log.start)) // len(self.results)
 
     def tell(self, checkpoint: Checkpoint, position: int) -> None:
         """Pass the changes of the entry at this position to a checkpoint."""

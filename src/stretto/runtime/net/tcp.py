@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import Any, Protocol, cast
 
 from stretto.core.framing import HEADER_BYTES, MAGIC, VERSION
+from stretto.core.memory import MemoryBudget
 from stretto.core.node import Address, Message
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, endpoint_to_int
 from stretto.runtime.net.admin_frames import AdminFrames
@@ -118,6 +119,8 @@ class Streams:
         self.loop = loop
         self.owner = owner
         self.max_bytes = max_bytes
+        self.memory = MemoryBudget()
+        """It lowers the limits of the send queues."""
         self.prefixes = prefixes
         self.host = host
         self.incoming: dict[Connection, None] = {}
@@ -195,7 +198,8 @@ class Streams:
 
         If not, the message is counted as dropped (the peer is down or slow) or repeated (an equal message is on its way).
         """
-        peer, is_full = self.peers.get(destination), self.queued_bytes >= _ALL_QUEUED_BYTES
+        budget = self.memory.retention_bytes
+        peer, is_full = self.peers.get(destination), self.queued_bytes >= min(_ALL_QUEUED_BYTES, 2 * budget)
         if peer is None:
             has_capacity = destination < FIRST_CLIENT or len(self.peers) < _MAX_PEERS
         elif peer.queue.is_in_flight(message):
@@ -203,7 +207,7 @@ class Streams:
             return False
         else:
             queued = peer.queue.queued_bytes
-            has_capacity = not peer.is_down and queued < min(_QUEUED_BYTES, self.max_bytes) and not (is_full and queued)
+            has_capacity = not peer.is_down and queued < min(_QUEUED_BYTES, self.max_bytes, budget // 2) and not (is_full and queued)
         if not has_capacity or self.is_closed:
             self.counters["dropped"] += 1
             return False

@@ -1,18 +1,24 @@
 """The memory monitor: it measures a replica's free memory, and notifies the replica when that is low.
 
-The thresholds are multiples of a reserve: a tenth of the memory that the replica can have, and at least `MIN_RESERVE_BYTES`.
+The thresholds are multiples of a reserve: a tenth of the memory that the replica can have, and more of a small limit.
 
     free memory < 2 reserves      the replica trims its log, which may be enough
     free memory < 1 reserve       it asks for the alarm (`stretto.replication.reconfig.memory_alarm`), until 1.5 reserves are free
+    free memory < 1/2 reserve     it has no spare memory: readers of checkpoints start over, and upgrades and fetches wait
 
-The large results of reads count as free. Clients may still need them, so they are evicted only to keep most of the reserve unused.
+The retention budget (`stretto.core.memory`) is the free memory beyond one reserve, and at least an eighth of a reserve. Large results count
+as free, since they give way.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from time import monotonic, thread_time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from stretto.core.memory import UNLIMITED, MemoryBudget
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.runtime.server.lifecycle import logger
 from stretto.runtime.system.heap import Heap, measure_heap
@@ -23,20 +29,26 @@ if TYPE_CHECKING:
 
 MIN_RESERVE_BYTES = 20 << 20
 
-_MEASURE_HEAP, _TRIM, _CLEAR, _RAISE = 3.0, 2.0, 1.5, 1.0
+_SAFE_RESERVE_BYTES = 32 << 20
+"""The least reserve, if that is at most a quarter of the limit. A smaller one may not hold the buffers and a new thread's stack."""
+
+_MEASURE_HEAP, _TRIM, _CLEAR, _RAISE, _SPARE = 3.0, 2.0, 1.5, 1.0, 0.5
 """The thresholds of free memory, in reserves."""
 
-_EVICT, _MIN_UNUSED_BYTES = 0.5, 15 << 20
-"""The memory that the results of reads must leave unused: in reserves, and its minimum."""
+_MIN_RETENTION = 0.125
+"""The least retention budget, in reserves."""
 
-_INTERVAL_S, _INTERVAL_LOG_BYTES = 0.2, 1 << 20
-"""An active replica is measured after this time or this growth of its log, whichever comes first. An idle one wakes once a second."""
+_INTERVAL_S, _INTERVAL_BYTES = 0.2, 1 << 20
+"""An active replica is measured after this time or this growth of its log, undo data or fetched state. An idle one wakes once a second."""
 
 _TRIM_INTERVAL_S = 0.025
 """The interval while memory is scarce. Reads take memory too, for their large results, and hardly grow the log."""
 
 _HEAP_PAUSE = 30
 """The pause after a measurement of the heap, as a multiple of its CPU time."""
+
+_HEAP_GROWTH = 0.125
+"""The growth of the process within its last reserve that ends this pause, in reserves: the heap's free space may have been used up."""
 
 _UNMEASURED_BYTES = 32 << 20
 """By how much a small state may outgrow its last checkpoint. A large one may double."""
@@ -54,16 +66,23 @@ class Usage(NamedTuple):
         """The free memory as a multiple of the reserve."""
         return self.free_bytes / self.reserve_bytes
 
+    def without(self, held_bytes: int) -> Usage:
+        """The usage if this much were freed."""
+        return self._replace(free_bytes=self.free_bytes + held_bytes)
+
 
 def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: int) -> Usage:
     """The usage of a process with this resident memory and heap, whose next checkpoint will need `checkpoint_bytes`.
 
-    Gaps between live objects may not fit the next values, so they count for at most two thirds of the free memory.
+    Gaps between live objects may not fit the next values, so they count for at most two thirds of the free memory. Fragments of
+    address space count for at most half.
     """
     free = limit.limit_bytes - limit.used_bytes
-    reserve = max(MIN_RESERVE_BYTES, (anonymous_bytes + free) // 10)  # unused address space and other processes do not count
+    total = anonymous_bytes + free  # unused address space and other processes do not count
+    reserve = max(MIN_RESERVE_BYTES, min(total // 4, _SAFE_RESERVE_BYTES), total // 10)
     if limit.is_virtual:
-        free, gaps = free + heap.malloc_free_bytes, heap.python_free_bytes
+        free += heap.malloc_free_bytes - heap.fragment_bytes
+        gaps = heap.python_free_bytes + min(heap.fragment_bytes, max(0, free - checkpoint_bytes))
     else:
         gaps = _resident_gaps(anonymous_bytes, heap)
     free = max(0, free - checkpoint_bytes)
@@ -84,24 +103,36 @@ class MemoryMonitor:
         self._is_low = False
         self._heap = Heap()
         self._due_s = self._heap_due_s = 0.0
-        self._due_log_bytes = 0
+        self._churn_bytes = 0  # the replica's, at the last measurement
+        self._heap_used_bytes = 0  # of the limit, when the heap was measured
         try:
             self._initial_bytes = process_size().anonymous_bytes
         except OSError:
             self._initial_bytes = 0
 
+    def limit_start(self, budget: MemoryBudget) -> None:
+        """Give a starting replica the least retention budget, since nothing is measured while it replays its log."""
+        self._due_s = self._heap_due_s = 0.0
+        with suppress(OSError):
+            if (usage := self._tightest(Heap(), lambda allocated_bytes: 0)) is not None:
+                _update(budget, usage)
+                budget.retention_bytes = int(_MIN_RETENTION * usage.reserve_bytes)
+
     def poll(self, host: NodeHost, replica: Any) -> None:
         """Measure if that is due, and set the timers of `replica`, a `stretto.replication.replica.Replica`. Call this between bursts."""
-        now_s, log_bytes = monotonic(), replica.state.log.size
-        if now_s < self._due_s and log_bytes < self._due_log_bytes:
+        now_s, arrival = monotonic(), replica.state.arrival
+        churn_bytes = 0 if self._usage is None else replica.state.churn_bytes + (0 if arrival is None else arrival.size)
+        if now_s < self._due_s and abs(churn_bytes - self._churn_bytes) < _INTERVAL_BYTES:
             return
-        self._due_s, self._due_log_bytes = now_s + _INTERVAL_S, log_bytes + _INTERVAL_LOG_BYTES
+        self._due_s, self._churn_bytes = now_s + _INTERVAL_S, churn_bytes
         try:
-            measured = self._measure(host, replica)
+            measured = self._measure(partial(_checkpoint_bytes, host, replica))
             if measured is not None and measured.free_reserves < _TRIM:
                 self._due_s = now_s + _TRIM_INTERVAL_S
                 host.set_timer(TRIM_LOG, 0)
-            self._usage = None if measured is None else _evict_results(measured, replica.results)
+            measured = measured and measured.without(replica.results.held_bytes)
+            _update(host.memory, measured)
+            self._usage = measured and measured.without(0 if arrival is None else arrival.held_bytes)  # an alarm would restart the fetch
         except (OSError, MemoryError) as error:  # the last measurement stays in effect
             host.failures.bear("measuring memory", error)
         usage = self._usage
@@ -112,22 +143,23 @@ class MemoryMonitor:
         if is_low:
             host.set_timer(MEMORY_LOW, 0)
 
-    def _measure(self, host: NodeHost, replica: Any) -> Usage | None:
-        usage = self._tightest(host, replica, Heap())
+    def _measure(self, checkpoint_bytes: Callable[[int], int]) -> Usage | None:
+        usage = self._tightest(Heap(), checkpoint_bytes)
         if usage is None or usage.free_reserves >= _MEASURE_HEAP:
             return usage
-        if monotonic() >= self._heap_due_s:
+        growth = (usage.limit.used_bytes - self._heap_used_bytes) / usage.reserve_bytes
+        if monotonic() >= self._heap_due_s or (usage.free_reserves < _RAISE and growth > _HEAP_GROWTH):
             began_s = thread_time()
-            self._heap = measure_heap()
+            self._heap, self._heap_used_bytes = measure_heap(), usage.limit.used_bytes
             self._heap_due_s = monotonic() + _HEAP_PAUSE * (thread_time() - began_s)
-        return self._tightest(host, replica, self._heap)
+        return self._tightest(self._heap, checkpoint_bytes)
 
-    def _tightest(self, host: NodeHost, replica: Any, heap: Heap) -> Usage | None:
+    def _tightest(self, heap: Heap, checkpoint_bytes: Callable[[int], int]) -> Usage | None:
         limits = [*self._cgroups.limits(), *resource_limits()]
         if not limits:
             return None
         anonymous = process_size().anonymous_bytes
-        checkpoint = _checkpoint_bytes(host, replica, anonymous - _resident_gaps(anonymous, heap) - self._initial_bytes)
+        checkpoint = checkpoint_bytes(anonymous - _resident_gaps(anonymous, heap) - self._initial_bytes)
         return min((usage_of(limit, anonymous, heap, checkpoint) for limit in limits), key=lambda usage: usage.free_bytes)
 
     def metrics(self) -> dict[str, int]:
@@ -137,11 +169,13 @@ class MemoryMonitor:
         return {"memory_limit_bytes": limit, "memory_used_bytes": max(0, limit - free)}
 
 
-def _evict_results(usage: Usage, results: Any) -> Usage:
-    """Evict those of a replica's `LargeResults` that do not fit. Returns the usage with all evictable ones counted as free."""
-    free = usage.free_bytes + results.evictable_bytes
-    results.evict(max(_MIN_UNUSED_BYTES, int(_EVICT * usage.reserve_bytes)) - usage.free_bytes)
-    return usage._replace(free_bytes=free)
+def _update(budget: MemoryBudget, usage: Usage | None) -> None:
+    if usage is None:
+        budget.retention_bytes = budget.spare_bytes = UNLIMITED
+        return
+    budget.retention_bytes = max(int(_MIN_RETENTION * usage.reserve_bytes), usage.free_bytes - usage.reserve_bytes)
+    budget.spare_bytes = usage.free_bytes - int(_SPARE * usage.reserve_bytes)
+    budget.is_virtual = usage.limit.is_virtual
 
 
 def _checkpoint_bytes(host: NodeHost, replica: Any, allocated_bytes: int) -> int:
@@ -152,6 +186,6 @@ def _checkpoint_bytes(host: NodeHost, replica: Any, allocated_bytes: int) -> int
     if host.disk is None or replica.state.is_large:
         return 0
     log = replica.state.log
-    allocated_bytes -= log.size - log.size_at(log.start) + replica.results.evictable_bytes
+    allocated_bytes -= log.size - log.size_at(log.start) + replica.results.held_bytes
     last_size: int = replica.state.checkpoints.size
     return max(0, min(allocated_bytes, last_size + max(last_size, _UNMEASURED_BYTES)))

@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import ctypes
 import re
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from stretto.runtime.system.gc_policy import trim_heap
 
 _process = ctypes.PyDLL(None)  # its calls hold the GIL, which Python's statistics need
 
-_REPORT_BYTES = 16_384
+_REPORT_BYTES = 65_536
+
+_FRAGMENT_BYTES = 131_072
+"""The size below which a free chunk of malloc may not fit the next value."""
 
 
 class Heap(NamedTuple):
@@ -23,6 +28,8 @@ class Heap(NamedTuple):
     live_bytes: int = 0
     malloc_free_bytes: int = 0
     python_free_bytes: int = 0
+    fragment_bytes: int = 0
+    """The part of `malloc_free_bytes` that lies in small chunks."""
 
 
 class _Mallinfo(ctypes.Structure):
@@ -43,18 +50,29 @@ def measure_heap() -> Heap:
         malloc = _process.mallinfo2()
     report = _python_report()
     live = malloc.uordblks + malloc.hblkhd + _figure(report, "bytes in allocated blocks")
-    return Heap(live, malloc.fordblks, _figure(report, "bytes in available blocks") + _figure(report, "unused pools"))
+    python_free = _figure(report, "bytes in available blocks") + _figure(report, "unused pools")
+    return Heap(live, malloc.fordblks, python_free, _fragment_bytes() if malloc.fordblks else 0)
+
+
+def _fragment_bytes() -> int:
+    """The free bytes in glibc's bins of small chunks; see malloc_info(3)."""
+    bins = re.findall(r'total="(\d+)" count="(\d+)"', _printed_by(partial(_process.malloc_info, 0)))
+    return sum(int(total) for total, count in bins if int(total) < int(count) * _FRAGMENT_BYTES)
 
 
 def _python_report() -> str:
     """The text of `sys._debugmallocstats`, which itself can only print to standard error. Empty if it is not available."""
     if not hasattr(ctypes.pythonapi, "_PyObject_DebugMallocStats"):
         return ""
+    return _printed_by(ctypes.pythonapi._PyObject_DebugMallocStats)
+
+
+def _printed_by(write: Callable[[ctypes.c_void_p], object]) -> str:
     buffer = ctypes.create_string_buffer(_REPORT_BYTES)
     _process.fmemopen.restype = ctypes.c_void_p
     file = ctypes.c_void_p(_process.fmemopen(buffer, ctypes.c_size_t(_REPORT_BYTES), b"w"))
     if file:
-        ctypes.pythonapi._PyObject_DebugMallocStats(file)
+        write(file)
         _process.fclose(file)
     return buffer.value.decode()
 

@@ -104,8 +104,10 @@ def _unescape(field: str) -> Path:
 
 
 def _limit_of(directory: Path, layout: _Layout, *, is_top: bool) -> Iterator[Limit]:
-    text = _read(directory, layout.limit).strip()
-    limit = _UNLIMITED if text == "max" else int(text)
+    limit = _read_limit(directory, layout.limit)
+    if layout is _LAYOUTS["cgroup2"]:  # above `memory.high`, the kernel throttles a process whose memory it cannot reclaim
+        with suppress(FileNotFoundError):
+            limit = min(limit, _read_limit(directory, "memory.high"))
     may_inherit = is_top and layout is _LAYOUTS["cgroup"] and not (directory / "release_agent").exists()  # only the root has that file
     if limit >= _UNLIMITED and not may_inherit:
         return
@@ -119,6 +121,11 @@ def _limit_of(directory: Path, layout: _Layout, *, is_top: bool) -> Iterator[Lim
             with suppress(FileNotFoundError):
                 used -= int(_read(directory, "memory.kmem.usage_in_bytes"))
         yield Limit(f"cgroup {directory}", limit, max(0, used))
+
+
+def _read_limit(directory: Path, name: str) -> int:
+    text = _read(directory, name).strip()
+    return _UNLIMITED if text == "max" else int(text)
 
 
 def _read(directory: Path, name: str) -> str:

@@ -1,0 +1,30 @@
+"""The interface by which a host tells its replica how much memory is left. Replicas differ in that, so no result may depend on it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from stretto.core.node import Port
+
+UNLIMITED = 1 << 62
+
+
+@dataclass(slots=True)
+class MemoryBudget:
+    """The host updates these fields between bursts. The defaults mean that there is no limit."""
+
+    retention_bytes: int = UNLIMITED
+    """The limit on data that is kept for others. Large results may take all of it; events, a request queue and a send queue, half each.
+
+    Such data lowers the free memory, and with it the next budget."""
+
+    spare_bytes: int = UNLIMITED
+    """The further memory that an upgrade, a fetch or the readers of checkpoints may take. Negative if they have taken too much."""
+
+    is_virtual: bool = False
+    """Whether the limit counts address space, such as the unused part of a stack."""
+
+
+def budget_of(port: Port) -> MemoryBudget:
+    """The port's optional attribute `memory`, which is always the same object."""
+    return getattr(port, "memory", None) or MemoryBudget()
