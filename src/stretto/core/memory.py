@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Protocol, runtime_checkable
 
 from stretto.core.node import Port
 
@@ -28,3 +29,11 @@ class MemoryBudget:
 def budget_of(port: Port) -> MemoryBudget:
     """The port's optional attribute `memory`, which is always the same object."""
     return getattr(port, "memory", None) or MemoryBudget()
+
+
+@runtime_checkable
+class UpgradeEstimator(Protocol):
+    """A `VersionedMachine` whose upgrade waits until there is memory for it."""
+
+    def upgrade_bytes(self, *, is_virtual: bool) -> int:
+        """Estimate the further memory that activating the code's version takes. `is_virtual`: see `MemoryBudget`."""

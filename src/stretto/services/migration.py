@@ -7,23 +7,25 @@ succeeded, so that a failure can undo every step.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
-from typing import Any, get_args, get_origin
+from typing import Any, cast, get_args, get_origin
 
 import msgspec
 
 from stretto.core.state_machine import encode
 from stretto.services.chunks import ServicePast, ServiceRefill
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
+from stretto.services.definition import Service
 from stretto.services.encoded_containers import mutable_type_of
 from stretto.services.failures import release_locals
 from stretto.services.instance import ServiceInstance
 from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import map_values
 from stretto.services.signatures import Method
+from stretto.services.sizes import memory_of
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import ValueType, decoder
 from stretto.services.values.evolution import (
@@ -41,6 +43,13 @@ keep_whole(__name__)
 
 _CHUNK_BYTES = 1 << 20
 """How much of a moved container is copied at a time, if `upgrade` reads it from the old service."""
+
+_CONVERTED_AT_ONCE = 64
+"""The number of a map's values that are encoded together."""
+
+_MAP_COPIES, _WHOLE_COPIES, _UPGRADE_COPIES = 1.5, 3.0, 2.0
+"""The memory of a step, in copies of a container: if its values are converted, and may gain fields; if it is encoded and decoded whole;
+and if an `upgrade` method runs, which may read a copy of any container and fill another."""
 
 
 def check_successor(old: ServiceInstance, new: ServiceInstance) -> None:
@@ -87,6 +96,24 @@ def _check_method(old: Method, new: Method) -> None:
         check_new_fields(old_type, new_type, new.where)
         check_same_meaning(old_type, new_type, new.where)
     check_same_meaning(old.result_type, new.result_type, new.where)
+
+
+def migration_bytes(instances: Sequence[ServiceInstance], old_version: int) -> int:
+    """Estimate the further memory that `migrate` takes up to the last version. Each step keeps its input, so that it can be undone."""
+    sizes = {name: memory_of(container) for name, container in instances[0].containers_of(old_version).items()}
+    upgrades = sum(_runs_upgrade(instance, old_version) for instance in instances)
+    total = _UPGRADE_COPIES * upgrades * sum(sizes.values())
+    for old, new in pairwise(instances):
+        targets = new.containers_of(new.versions[0])
+        for name, source in old.containers_of(old.versions[-1]).items():
+            if name in targets and not _can_move(source, targets[name]):
+                total += sizes.get(name, 0) * (_MAP_COPIES if _keeps_keys(source, targets[name]) else _WHOLE_COPIES)
+    return int(total)
+
+
+def _runs_upgrade(instance: ServiceInstance, old_version: int) -> bool:
+    version = instance.versions[-1]
+    return version > old_version and bool(upgrades_of(type(instance.service), old_version, version).keys() - {Service.upgrade})
 
 
 def migrate(instances: Sequence[ServiceInstance], old_version: int, version: int, time_ns: int, entropy: int) -> None:
@@ -187,11 +214,15 @@ def _can_move(source: Container, target: Container) -> bool:
     return type(source) is type(target) and (old == new or (old[:-1] == new[:-1] and is_stored_alike(old[-1], new[-1])))
 
 
+def _keeps_keys(source: Container, target: Container) -> bool:
+    return isinstance(source, Map) and isinstance(target, Map) and source._key_type.declared == target._key_type.declared
+
+
 def _convert(source: Container, target: Container, where: str) -> None:
     """Give `target` the contents of `source`, which stays unchanged."""
     try:
-        if isinstance(source, Map) and isinstance(target, Map) and source._key_type.declared == target._key_type.declared:
-            _convert_values(source, target)
+        if _keeps_keys(source, target):
+            _convert_values(cast("Map[Any, Any]", source), cast("Map[Any, Any]", target))
             return
         state = decoder(target.state_type())(encode(source.state()))
     except msgspec.DecodeError as error:
@@ -211,13 +242,14 @@ def _check_keys(keys: list[Any], key_type: ValueType, where: str) -> None:
 
 
 def _convert_values(source: Map[Any, Any], target: Map[Any, Any]) -> None:
-    """Convert a map whose keys stay. That takes half the time, and only a few thousand values are decoded at once."""
+    """Convert a map whose keys stay. That takes half the time, and only a few values are decoded at once."""
     value_type = target._value_type
     decode = list_converter(source._value_type.declared, value_type.declared)
 
-    def convert(values: list[Any]) -> Any:
-        decoded = decode(encode(values))
-        return map(value_type.restored, decoded) if isinstance(value_type, MutableType) else decoded
+    def convert(values: list[Any]) -> Iterator[Any]:
+        for first in range(0, len(values), _CONVERTED_AT_ONCE):
+            decoded = decode(encode(values[first : first + _CONVERTED_AT_ONCE]))
+            yield from map(value_type.restored, decoded) if isinstance(value_type, MutableType) else decoded
 
     target.restore([])
     target._items = map_values(source._items, convert)

@@ -19,13 +19,13 @@ from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_
 from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
 from stretto.services.constants import ConstantWatch
-from stretto.services.deep_stack import on_own_stack, with_reserve
+from stretto.services.deep_stack import STACK_BYTES, on_own_stack, with_reserve
 from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
 from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, may_hide_overflow, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
-from stretto.services.migration import check_successor, migrate
+from stretto.services.migration import check_successor, migrate, migration_bytes
 from stretto.services.signatures import Method, Runner, restored_of
 from stretto.services.sizes import SizeEstimate
 from stretto.services.undo_log import roll_back
@@ -378,18 +378,27 @@ class ServiceMachine:
     # Versions; see VersionedMachine
 
     def change_version(self, version: int, time_ns: int, entropy: int) -> bytes:
-        """See VersionedMachine."""
+        """See VersionedMachine. From cluster version 2 on, an upgrade gets a stack of its own only if it needs one, like an operation."""
         assert self.version <= version <= self.code_version
         if version == self.version:  # as for a memory alarm, when there may be no memory for another stack
             return encode(version)
-        return on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy)
+        if self._context.cluster_version >= 2 and (result := self._upgrade(version, time_ns, entropy, is_deep=False)) != TOO_DEEP:
+            return result
+        return on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy, is_deep=True)
 
-    def _upgrade(self, version: int, time_ns: int, entropy: int) -> bytes:
+    def upgrade_bytes(self, *, is_virtual: bool) -> int:
+        """See `stretto.core.memory.UpgradeEstimator`."""
+        stack_bytes = STACK_BYTES if is_virtual and self._context.cluster_version < 2 else 0
+        return stack_bytes + migration_bytes(self._instances[self._index_of(self.version) :], self.version)
+
+    def _upgrade(self, version: int, time_ns: int, entropy: int, *, is_deep: bool) -> bytes:
         instances = self._instances[self._index_of(self.version) : self._index_of(version) + 1]
         try:
             migrate(instances, self.version, version, time_ns, entropy)
         except BaseException as error:
             self._show(self.version)
+            if not is_deep and may_hide_overflow(error):
+                return TOO_DEEP
             if len(instances) > 1 and isinstance(error, ApplicationError):
                 # Replicas compare the text of an ApplicationError, which later code that skips this version could not reproduce.
                 error = RuntimeError(error).with_traceback(error.__traceback__)

@@ -21,6 +21,9 @@ _SAMPLED_ELEMENTS = 8
 _MAX_DEPTH = 4
 """The levels of nesting that are measured."""
 
+_SLOT_BYTES = 80
+"""The memory of an item's slots in a dict and in the index of its keys, roughly."""
+
 _STALE = 1 / 16
 """The relative change in a collection's length after which it is sampled again."""
 
@@ -51,6 +54,11 @@ class SizeEstimate:
             return previous_size * count // previous_count
         self._sampled[key] = count, size
         return size
+
+
+def memory_of(container: Container) -> int:
+    """Estimate the bytes that a copy of a container takes."""
+    return sum(_sampled_size(items) + _SLOT_BYTES * len(items) for items in container.storage())
 
 
 def _sampled_size(items: Collection[Any]) -> int:

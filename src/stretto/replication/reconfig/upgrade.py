@@ -6,7 +6,8 @@
 So replicas with newer code can be started one by one, beside those with older code: they behave as
 the active version until the last replica is updated. The same entry carries those settings of the
 file that decide outcomes. Replicas compare their signatures of the active version, and a replica
-stops if f+1 others contradict it.
+stops if f+1 others contradict it. A replica announces a new version only while it has the memory
+for the upgrade.
 
 A new or restored cluster serves no call before that entry: its views stay behind the configuration
 barrier. If a member stays silent, a majority decides without it.
@@ -25,6 +26,7 @@ import msgspec
 
 from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
 from stretto.core.incarnations import initial_cluster_version
+from stretto.core.memory import UNLIMITED, UpgradeEstimator
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import FAILURE, VersionedMachine
@@ -64,6 +66,7 @@ class Versions(Part):
         self._machine = machine if isinstance(machine, VersionedMachine) else None
         self._limits = shared.config.limits
         self._has_reported = False
+        self._missing_bytes = 0  # for the upgrade, when our version was last announced
         self._entered_ns: int | None = None  # when this process first entered a view
         self.handlers = {CodeVersion: self.on_code_version, GetNonce: self.on_get_nonce, Upgrade: self.on_upgrade}
         self.timers = {"versions": self.on_timer}
@@ -78,7 +81,17 @@ class Versions(Part):
     def _known(self, machine: VersionedMachine) -> Configuration:
         """The configuration that our code and our file ask for."""
         settings = {name: getattr(self._limits, name) for name in _SETTINGS}
-        return Configuration(machine.code_version, cluster_version=CLUSTER_VERSION, **settings)
+        self._missing_bytes = self._memory_missing_for(machine)
+        version = machine.version if self._missing_bytes else machine.code_version
+        return Configuration(version, cluster_version=CLUSTER_VERSION, **settings)
+
+    def _memory_missing_for(self, machine: VersionedMachine) -> int:
+        """The bytes that this replica lacks for the upgrade to its code's version. A new cluster has nothing to convert."""
+        memory = self.memory
+        if machine.version == machine.code_version or memory.spare_bytes == UNLIMITED or self._is_new():
+            return 0
+        needed = machine.upgrade_bytes(is_virtual=memory.is_virtual) if isinstance(machine, UpgradeEstimator) else 0
+        return max(0, needed - memory.spare_bytes) if needed else 0
 
     def enter_view(self) -> None:
         """See `Part`. Send our CodeVersion soon."""
@@ -248,6 +261,8 @@ class Versions(Part):
         if reason := self._why_undecided(members):
             return active, reason
         version = min(self.reported[member].known.version for member in members)
+        if version <= active and self._missing_bytes:
+            return active, f"the upgrade needs {self._missing_bytes / 1e6:.1f} MB more memory; delete data, or raise the limit"
         if version <= active:
             codes = ", ".join(f"replica {member}: {self.reported[member].known.version}" for member in members)
             return active, f"version {active} is active, and not all know a later one ({codes})"
@@ -289,6 +304,7 @@ class Versions(Part):
             **self._shown(),
             "max_cluster_version": CLUSTER_VERSION,
             "is_new": self._is_new(),
+            "upgrade_missing_bytes": self._missing_bytes,
             "attempted_version": self.state.attempted,
             "code_versions": {str(member): said.known.version for member, said in sorted(self.reported.items())},
         }
