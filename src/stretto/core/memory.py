@@ -26,8 +26,18 @@ class MemoryBudget:
     """Whether the limit counts address space, such as the unused part of a stack."""
 
 
+class LimitedPort(Protocol):
+    """The further members of a `Port` whose host watches a memory limit."""
+
+    memory: MemoryBudget
+    """Always the same object."""
+
+    def drop_state(self) -> None:
+        """Stop this replica as `Port.stop` does, and start one without state in its place. Only for a host that is not durable."""
+
+
 def budget_of(port: Port) -> MemoryBudget:
-    """The port's optional attribute `memory`, which is always the same object."""
+    """The budget of a `LimitedPort`; an unlimited one for any other port."""
     return getattr(port, "memory", None) or MemoryBudget()
 
 

@@ -203,6 +203,8 @@ class IncarnationsReply(Message, frozen=True, array_like=True, tag=9, gc=False):
     incarnations: Incarnations
     has_state: bool
     in_service: bool = False
+    may_drop_state: bool = False
+    """See `stretto.replication.recovery.state_drop`."""
 
 
 class Recover(PeerMessage, frozen=True, array_like=True, tag=10, gc=False):

@@ -146,6 +146,10 @@ class RecordingPort:
         """Record the members in `successor`."""
         self.successor = membership
 
+    def drop_state(self) -> None:
+        """Stop the node. The test starts the next one."""
+        self.stop("it has dropped its state")
+
     def stop(self, reason: str, *, distrust: bool = False) -> None:
         """Record the reason in `stopped`, and forget what was persisted if it is not to be trusted."""
         self.stopped = reason

@@ -208,6 +208,8 @@ class Machine:
         self.late_ns = 0
         self.room_bytes: int | None = None
         self.memory = MemoryBudget()
+        self.drop_state: Callable[[], None] = self.crash
+        """See `stretto.core.memory.LimitedPort`. The fault that limits the memory replaces it."""
         self.random = random
         self.node: Any = None
         self.crashed = False

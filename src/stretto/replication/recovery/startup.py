@@ -42,6 +42,7 @@ from stretto.replication.group import HAS_STATE, Status
 from stretto.replication.messages import Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
+from stretto.replication.recovery.state_drop import StateDrop
 
 _NONCE_BITS = 32
 _SERVER_NONCE_BITS = 62
@@ -77,6 +78,7 @@ class Startup(Part):
         self.replies: dict[Address, IncarnationsReply] = {}
         self.installing = -1
         self._on_first_start = on_first_start
+        self._drop = shared.find(StateDrop)
         self.backup: Backup | None = None
         self._recorded_mark = 0  # the `_backup_mark` on disk; 0 if there is none, or an earlier release wrote it
         self._to_restore: Backup | Callable[[], Backup] | None = None
@@ -378,11 +380,14 @@ class Startup(Part):
         if group.status in (Status.BOOTSTRAPPING, Status.LOST_STATE):
             self._restarted[source] = message.nonce
         has_state = group.status in HAS_STATE and (bool(group.life) or not self._is_unattended)
-        self.port.send(source, IncarnationsReply(message.nonce, group.first, group.incarnations, has_state, group.in_service))
+        reply = IncarnationsReply(message.nonce, group.first, group.incarnations, has_state, group.in_service, self._drop.is_asking)
+        self.port.send(source, reply)
 
     def on_incarnations_reply(self, source: Address, message: IncarnationsReply) -> None:
         """Keep the reply, and see whether it is enough."""
         group, n = self.group, self.group.n
+        if group.status is not Status.LOST_STATE:
+            return self._drop.on_reply(source, message)
         if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
             return group.ignore("answer to an earlier question")
         self.replies[source] = message

@@ -40,6 +40,7 @@ from stretto.replication.records import CopiedFrom
 from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.catch_up import LogTrimmer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
+from stretto.replication.recovery.state_drop import ROUND_NS, StateDrop
 from stretto.replication.rsm.log import Log, chain
 
 _MAX_ENTRIES = 1_024
@@ -281,6 +282,7 @@ class StateTransfer(Part):
         self._catching_up: dict[Address, tuple[int, int]] = {}  # the checkpoint that a receiver got, and until when it gets no newer one
         self._trimmer = LogTrimmer(self.state)
         self._on_complete = on_complete
+        self._drop = shared.find(StateDrop)
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._chunk_timeout_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
         self._asked_ns: dict[Address, int] = {}  # when each replica was first asked for the next chunk
@@ -318,6 +320,7 @@ class StateTransfer(Part):
         self.current = None
         self.state.arrival = None
         self.port.cancel_timer("fetch")
+        self._drop.cancel()
 
     def adopt(self, position: int, entries: Sequence[Request]) -> None:
         """Make the log, which equals the group's up to `position`, continue with exactly `entries`. Displaced entries become pending."""
@@ -418,7 +421,7 @@ class StateTransfer(Part):
         try:
             self.state.receive(message)
             if message.following is not None:
-                return self._ask_for_next(transfer, source)
+                return self._ask_for_next(transfer, source) if self._chunks_fit() else self._await_memory(transfer)
             removed = self.state.install(message)
         except msgspec.DecodeError as error:
             transfer.early.clear()
@@ -431,6 +434,20 @@ class StateTransfer(Part):
         self.set_origin(transfer.download.origin if transfer.download is not None else source)
         self.pending.put_before(removed, ())
         return self._go_on_after(message.position, source, transfer)
+
+    def _chunks_fit(self) -> bool:
+        assert self.state.arrival is not None
+        return self.memory.spare_bytes >= 0 or self.state.arrival.held_bytes <= self.memory.retention_bytes // 2
+
+    def _await_memory(self, transfer: Transfer) -> None:
+        """Free the chunks, and begin again later. A replica without a disk may drop its state meanwhile."""
+        self.state.arrival = None
+        transfer.go_on_after(transfer.first - 1)
+        transfer.early.clear()
+        self._asked_ns = {}
+        self.port.set_timer("fetch", ROUND_NS)
+        if not self.port.durable:
+            self._drop.ask()
 
     def take_over(self, former: StateTransfer) -> None:
         """See `Part`. Members have other indices now: a copied state counts as copied from several replicas."""
