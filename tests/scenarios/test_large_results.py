@@ -114,7 +114,8 @@ def test_a_result_that_is_too_large_is_refused_and_nothing_has_changed(name: str
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: str) -> None:
+def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stretto.replication.clients.session_client.SessionClient.initial_calls", 5)
     cluster = Cluster(name, together=True, client_sessions=1, max_result_bytes=5_000)
     cluster.stage.run(2_000 * MS)
     last = cluster.replicas[0].state.log.last
@@ -132,7 +133,8 @@ def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.replication.clients.batching.INITIAL_CALLS", 100)
+    monkeypatch.setattr("stretto.replication.clients.session_client.SessionClient.initial_calls", 100)
+    monkeypatch.setattr("stretto.protocols.speculative.client.SpeculativeClient.initial_calls", 100)
     cluster = Cluster(name, together=True, client_sessions=1)
     last = cluster.replicas[0].state.log.last
     sent: list[int] = []

@@ -132,14 +132,15 @@ def test_slow_operations_get_small_requests():
     bench = Bench(client_sessions=1)
     bench.call(150)
     bench.run(160)
-    assert list(bench.requests.values())[1:4] == [64, 20, 21]
+    assert list(bench.requests.values())[1:4] == [4, 8, 16]
+    assert max(bench.requests.values()) <= 21
 
 
 def test_a_long_link_does_not_shrink_requests():
     bench = Bench(speed=1_000, delay=TIMEOUT_STEPS // 8, client_sessions=1)
     bench.call(600)
     bench.run(TIMEOUT_STEPS)
-    assert len(bench.succeeded()) == 600
+    assert list(bench.requests.values())[1:7] == [4, 8, 16, 32, 64, 128]
 
 
 @pytest.mark.parametrize("order", [0, 1])

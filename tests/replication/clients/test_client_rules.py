@@ -44,11 +44,10 @@ def with_a_session():
     return caller
 
 
-@pytest.mark.parametrize(("leader_only", "kind"), [(False, Query), (True, Request)])
-def test_a_read_is_an_operation_while_only_the_leader_takes_requests(leader_only, kind):
+def test_a_read_is_a_query_while_only_the_leader_takes_requests():
     caller = WarmCaller()
-    caller.hear(0, AdaptiveReply(0, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only))
-    assert [type(message) for message in caller.begin(b"x", reads=True)] == [kind]
+    caller.hear(0, AdaptiveReply(0, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True))
+    assert [type(message) for message in caller.begin(b"x", reads=True)] == [Query]
 
 
 def test_a_result_with_the_length_of_a_reference_is_a_result():

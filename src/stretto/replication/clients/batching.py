@@ -14,8 +14,8 @@ from stretto.replication.messages import Results
 _REQUEST_BYTES = HEADER_BYTES + 64
 """The overhead of a datagram with a request or a reply, in bytes: all but the operations and results."""
 
-INITIAL_CALLS = 64
-"""The most calls in a request until replies have shown how long they take."""
+INITIAL_CALLS = 4
+"""The most calls in a request until replies have shown how long they take. The limit can double with each round trip."""
 
 _ROUND_TRIPS_PER_TIMEOUT = 10
 
@@ -53,11 +53,11 @@ class Batching:
     Time matters because a replica executes a request without interruption, while all other clients wait.
     """
 
-    def __init__(self, config: ClusterConfig) -> None:
+    def __init__(self, config: ClusterConfig, initial_calls: int) -> None:
         limits = config.limits
         self._timeout_ns = config.timeouts.ns("request_timeout")
         self._min_round_trip_ns = self._timeout_ns
-        self._calls_in_time = INITIAL_CALLS
+        self._calls_in_time = initial_calls
         self._max_operations = limits.operations_per_request
         self._max_operation_bytes = limits.max_datagram_bytes - _REQUEST_BYTES
         self._max_reply_bytes = min(self._max_operation_bytes, MAX_TOGETHER)

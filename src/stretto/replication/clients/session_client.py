@@ -36,7 +36,7 @@ from stretto.core.membership import Membership
 from stretto.core.node import Address, Done, Message, OnAnswered, OnSent, Port
 from stretto.core.results import REFERENCE_BYTES, is_reference, size_of
 from stretto.core.state_machine import SKIPPED
-from stretto.replication.clients.batching import Batching
+from stretto.replication.clients.batching import INITIAL_CALLS, Batching
 from stretto.replication.clients.call_queue import CallQueue
 from stretto.replication.clients.clock_estimate import ClientClock
 from stretto.replication.clients.fanout import Fanout
@@ -90,6 +90,9 @@ class SessionClient(ABC):
     new_tally: ClassVar[type[Any]]
     """Makes an empty tally for the view of the given reply. For a protocol that counts replies."""
 
+    initial_calls: ClassVar[int] = INITIAL_CALLS
+    """The most calls in the first requests."""
+
     remembered_delays: ClassVar[int] = 128
     """The number of recent delays whose maximum sets a deadline. With more, fewer requests are late, but all are held longer."""
 
@@ -103,7 +106,7 @@ class SessionClient(ABC):
         self._max_sessions = limits.client_sessions
         self._max_operations = limits.operations_per_request
         self._timeout_ns = config.timeouts.ns("request_timeout")
-        self._batching = Batching(config)
+        self._batching = Batching(config, self.initial_calls)
         self._pacing = pacing = Pacing(port, config.timeouts)
         self._sends_soon = False
         self._random_bits = port.random.getrandbits
