@@ -49,6 +49,15 @@ def test_the_latest_view_says_whether_requests_go_to_the_leader_alone(announceme
     assert [destination for destination, _ in caller.port.sent] == destinations
 
 
+def test_a_client_sends_copies_beginning_with_the_leader_after_leader_only_has_expired():
+    caller = with_session("adaptive")
+    caller.hear(1, AdaptiveReply(1, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True))
+    caller.port.advance(100_000_000)
+    caller.take_sent()
+    request = caller.call()
+    assert [destination for destination, message in caller.port.sent if message == request] == [1, 2, 0]
+
+
 def test_a_previous_leader_cannot_ask_for_all_requests_after_another_has_announced_itself():
     caller = with_session("adaptive")
     caller.hear(1, answer("adaptive", 1, ANNOUNCEMENT))

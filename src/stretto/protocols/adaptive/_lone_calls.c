@@ -252,7 +252,7 @@ note_route(LoneCalls *self, Replicas sender, long long view, int is_leader_only)
 {
     long long now_ns;
 
-    if (sender == leader_of(self, view))
+    if (sender == leader_of(self, view) && view >= self->view)
         self->was_leader_only = is_leader_only;
     if (is_leader_only && view >= self->view) {
         if (!read_clock(self->read_clock, &now_ns) || __builtin_add_overflow(now_ns, self->interval_ns, &self->leader_only_until_ns))
