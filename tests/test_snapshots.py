@@ -154,6 +154,7 @@ NOT_IN_SNAPSHOT = {
     ),
     "PendingRequests._bytes": "the size of the requests",
     "ResultFetcher.waiting": FETCHES,
+    "ResultFetcher._backlog_bytes": FETCHES,
     "ResultFetcher._asked_bytes": FETCHES,
     "ResultFetcher._tick": "the fetches have their ticks relative to it",
     "Log.size": HASHED,

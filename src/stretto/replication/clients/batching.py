@@ -19,6 +19,9 @@ INITIAL_CALLS = 4
 
 _ROUND_TRIPS_PER_TIMEOUT = 10
 
+_MAX_UNREPEATABLE_BYTES = 262_144
+"""The bytes of large results that one request should cause, if they cannot be computed again."""
+
 
 class Batch:
     """The free space of a request that is being filled. Its first call may have any size. No call may have begun after `latest_ns`."""
@@ -99,7 +102,9 @@ class Batching:
         if mean != self._result_bytes:
             self._result_bytes = max(mean, self._result_bytes * 7 // 8)
 
-    def note_fetched(self, size: int) -> None:
+    def note_fetched(self, size: int, is_repeatable: bool = True) -> None:
         """A result of `size` bytes must be fetched. Unless it is large by itself, too many calls have travelled together."""
         if size <= LARGE:
             self._result_bytes = max(self._result_bytes, size)
+        elif not is_repeatable:
+            self._result_bytes = max(self._result_bytes, size * self._max_reply_bytes // _MAX_UNREPEATABLE_BYTES)

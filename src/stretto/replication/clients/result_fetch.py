@@ -16,6 +16,11 @@ from stretto.replication.rto import BYTES_A_TICK, Rto
 _WINDOW_BYTES = 4_194_304
 """The bytes of results that a client asks for at a time. A larger result is fetched alone."""
 
+_MAX_BACKLOG_BYTES = 1_048_576
+"""The bytes of unfetched results that cannot be computed again, beyond which a client sends no further request."""
+
+_PROMPT_ATTEMPTS = 3
+
 _LOST_NS = 5_000_000_000
 """The longest wait for a result that most replicas lack, in nanoseconds. They have dropped it, unless they are behind."""
 
@@ -35,6 +40,10 @@ class Fetch:
         self.calls = [call]
         self.source: Address = -1
         self.attempts = self.missing = self.lacking = self.next_tick = 0
+
+    def backlog_bytes(self) -> int:
+        """The size, if the result is on its way and cannot be computed again. An overdue one may be lost, and must block no call."""
+        return self.size if 0 < self.attempts <= _PROMPT_ATTEMPTS and has_changed(self.reference) else 0
 
 
 class ResultFetcher:
@@ -58,7 +67,7 @@ class ResultFetcher:
         self._again = again
         self._fail = fail
         self._giver = port.address % n
-        self._asked_bytes = 0
+        self._asked_bytes = self._backlog_bytes = 0
         self._tick = self._repeated = 0
 
     def follow(self, n: int) -> None:
@@ -73,7 +82,7 @@ class ResultFetcher:
     def drop(self) -> list[Call]:
         """Forget all fetches, and return their calls."""
         calls = [call for fetch in self.fetches.values() for call in fetch.calls]
-        self.fetches, self.waiting, self._asked_bytes = {}, deque(), 0
+        self.fetches, self.waiting, self._asked_bytes, self._backlog_bytes = {}, deque(), 0, 0
         return calls
 
     def fetch(self, reference: bytes, call: Call) -> None:
@@ -90,6 +99,11 @@ class ResultFetcher:
         else:
             fetch.calls.append(call)
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether further results could displace unfetched ones at a replica near its memory limit."""
+        return self._backlog_bytes > _MAX_BACKLOG_BYTES
+
     def _ask_for_next(self) -> None:
         while self.waiting and (not self._asked_bytes or self._asked_bytes + self.waiting[0].size <= _WINDOW_BYTES):
             fetch = self.waiting.popleft()
@@ -98,7 +112,9 @@ class ResultFetcher:
 
     def _ask(self, fetch: Fetch, source: Address) -> None:
         fetch.source = source
+        self._backlog_bytes -= fetch.backlog_bytes()
         fetch.attempts += 1
+        self._backlog_bytes += fetch.backlog_bytes()
         fetch.next_tick = self._tick + self._rto.after(fetch.attempts, self._port.random) + fetch.size // BYTES_A_TICK
         self._port.send(source, GetResult(fetch.reference))
 
@@ -128,6 +144,7 @@ class ResultFetcher:
 
     def _end(self, fetch: Fetch) -> None:
         del self.fetches[fetch.reference]
+        self._backlog_bytes -= fetch.backlog_bytes()
         if fetch.attempts:
             self._asked_bytes -= fetch.size
         else:
@@ -147,7 +164,13 @@ class ResultFetcher:
             elif fetch.attempts and self._tick >= fetch.next_tick:
                 self._ask(fetch, (fetch.source + 1) % self._n)
             for call in late:
-                self._fail(call, RequestTimeout("the operation has happened; its result could not be fetched in time"))
+                self._fail(call, self._timeout_of(fetch))
+
+    def _timeout_of(self, fetch: Fetch) -> RequestTimeout:
+        text = "the operation has happened; its result could not be fetched in time"
+        if fetch.lacking.bit_count() > self._n // 2:
+            text += f": the replicas have dropped its {fetch.size:,} bytes; make fewer such calls at once, or raise their memory limit"
+        return RequestTimeout(text)
 
     def snapshot(self) -> Any:
         """The fetches as plain data."""

@@ -34,7 +34,7 @@ from stretto.core.errors import (
 )
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Done, Message, OnAnswered, OnSent, Port
-from stretto.core.results import REFERENCE_BYTES, is_reference, size_of
+from stretto.core.results import REFERENCE_BYTES, has_changed, is_reference, size_of
 from stretto.core.state_machine import SKIPPED
 from stretto.replication.clients.batching import INITIAL_CALLS, Batching
 from stretto.replication.clients.call_queue import CallQueue
@@ -220,6 +220,9 @@ class SessionClient(ABC):
     def _send(self) -> None:
         """Send the calls that wait, as far as sessions are idle. If there are too few, open another."""
         self._sends_soon = False
+        if self._fetcher.fetches and self._fetcher.is_behind:
+            self._pacing.tick_on()  # the next result or tick tries again
+            return
         now_ns, wait_ns = self.port.now_ns, self._clock.wait_ns
         time_ns = self._clock.stamp()
         if time_ns is None or wait_ns:
@@ -339,7 +342,7 @@ class SessionClient(ABC):
 
     def _fetch(self, reference: bytes, call: Call) -> None:
         """Fetch a result that was replaced by a reference, because it was large, alone or with the others of its request."""
-        self._batching.note_fetched(size_of(reference))
+        self._batching.note_fetched(size_of(reference), not has_changed(reference))
         if call.done is not ended:
             self._fetcher.fetch(reference, call)
 
@@ -410,7 +413,8 @@ class SessionClient(ABC):
         if type(message) is ResultReply and source < self.n:
             if message.interrupted is not None and (sent := self.find(*message.interrupted[:2])) is not None:
                 sent.note_interrupted(message.interrupted[2])
-            return self._fetcher.on_reply(source, message)
+            self._fetcher.on_reply(source, message)
+            return self._send_soon()
         if type(message) is not WrongCluster or source >= self.n:
             return self.ignore("not for a client")
         sent = self.find(message.session, message.number)
