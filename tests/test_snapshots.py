@@ -148,7 +148,7 @@ NOT_IN_SNAPSHOT = {
             "PendingRequests._memory",
             "PendingRequests._operations",
             "CheckpointReader._initial_churn_bytes",
-            "MemoryAlarm._fitting_churn_bytes",
+            "MemoryAlarm._unread_churn_bytes",
         ),
         "counts only under a memory limit, and a search has none",
     ),

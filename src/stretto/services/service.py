@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import pairwise
-from sys import getsizeof
 from types import CodeType, FrameType
 from typing import Any
 
 import msgspec
-from msgspec import Raw
 
 from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_allocation_failure
@@ -27,7 +25,7 @@ from stretto.services.instance import ServiceInstance, VersionedRefill, split_ve
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
 from stretto.services.migration import check_successor, migrate, migration_bytes
 from stretto.services.signatures import Method, Runner, restored_of
-from stretto.services.sizes import SizeEstimate
+from stretto.services.sizes import SizeEstimate, weight_of
 from stretto.services.undo_log import roll_back
 from stretto.services.versions import (
     SINCE_MARK,
@@ -365,11 +363,11 @@ class ServiceMachine:
         return self._reader_of(version).refill(version, partial(self._show, version))
 
     def weight(self, undo: Undo) -> int:
-        """See LargeMachine. This is an estimate from the shallow sizes of `_WEIGHED` changes."""
+        """See LargeMachine. This is an estimate from the sizes of `_WEIGHED` changes."""
         if not undo:
             return 0
         weighed = undo[:_WEIGHED]
-        return len(undo) * sum(len(part) if type(part) is Raw else getsizeof(part) for step in weighed for part in step[2:]) // len(weighed)
+        return len(undo) * sum(weight_of(part) for step in weighed for part in step[2:]) // len(weighed)
 
     def estimate_size(self) -> int:
         """See SizedMachine."""

@@ -56,6 +56,13 @@ class SizeEstimate:
         return size
 
 
+def weight_of(value: Any, depth: int = 0) -> int:
+    """A quick estimate of a value's bytes, for each commit. It includes the fields of a struct, which often wraps a payload."""
+    if depth < _MAX_DEPTH and isinstance(value, msgspec.Struct):
+        return getsizeof(value) + sum([weight_of(field, depth + 1) for field in msgspec.structs.astuple(value)])
+    return len(value) if type(value) is msgspec.Raw else getsizeof(value)
+
+
 def memory_of(container: Container) -> int:
     """Estimate the bytes that a copy of a container takes."""
     return sum(_sampled_size(items) + _SLOT_BYTES * len(items) for items in container.storage())

@@ -40,7 +40,7 @@ class MemoryAlarm(Part):
         self._results = results
         self._is_supported = isinstance(self.state.machine, AlarmMachine)
         self._ticks_left: int | None = None  # until the alarm may be cleared; None while the timer is not set
-        self._fitting_churn_bytes = self.state.churn_bytes  # when the readers of checkpoints were last seen to fit
+        self._unread_churn_bytes = self.state.churn_bytes  # at the last check that found no reader of a checkpoint
         self.handlers = {MemoryLow: self.on_memory_low}
         self.timers = {MEMORY_LOW: self._report, TRIM_LOG: self._trim_log, "memory": self._tick}
 
@@ -51,19 +51,21 @@ class MemoryAlarm(Part):
 
     def _trim_log(self) -> None:
         self._results.evict()
+        self._limit_readers()
         if self.group.status is Status.NORMAL:
-            self._limit_readers()
             self.state.trim_log()
 
     def _limit_readers(self) -> None:
-        """Readers of checkpoints keep replaced values and entries alive. Make them start over if that goes on without spare memory."""
-        state, memory = self.state, self.memory
-        if memory.spare_bytes < 0 and state.is_large and state.checkpoints.readers:
-            if state.churn_bytes - self._fitting_churn_bytes <= memory.retention_bytes:
+        """Readers of checkpoints keep replaced values and entries alive. Make them start over if that has used up the spare memory."""
+        state, checkpoints, memory = self.state, self.state.checkpoints, self.memory
+        if state.is_large and checkpoints.readers:
+            if memory.spare_bytes >= 0 or state.churn_bytes - self._unread_churn_bytes <= memory.retention_bytes:
                 return
             self.port.report("gives up a checkpoint for lack of memory")
-            state.checkpoints.release_all()
-        self._fitting_churn_bytes = state.churn_bytes
+            checkpoints.release_all()
+            while checkpoints.drop_some():
+                pass
+        self._unread_churn_bytes = state.churn_bytes
 
     def _report(self) -> None:
         if self.group.in_service:
