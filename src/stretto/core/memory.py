@@ -9,6 +9,8 @@ from stretto.core.node import Port
 
 UNLIMITED = 1 << 62
 
+_SCARCE_BYTES = 64 << 20
+
 
 @dataclass(slots=True)
 class MemoryBudget:
@@ -24,6 +26,15 @@ class MemoryBudget:
 
     is_virtual: bool = False
     """Whether the limit counts address space, such as the unused part of a stack."""
+
+    @property
+    def is_scarce(self) -> bool:
+        """Whether the messages of one burst could exceed the budget."""
+        return self.retention_bytes < _SCARCE_BYTES
+
+    def message_bytes(self, max_bytes: int) -> int:
+        """Lower a limit on the entries in one message, which is copied several times on its way."""
+        return min(max_bytes, self.retention_bytes // 16)
 
 
 class LimitedPort(Protocol):

@@ -287,7 +287,7 @@ class LeaderLog(Part):
             return self.group.ignore("asks for a log that is not here")
         if first <= log.start or self.transfer.prefers_checkpoint(follower, first):
             return self._offer_checkpoint(follower)
-        return self.port.send(follower, self._prepare(first, log.chunk(first, log.last, self._max_bytes)))
+        return self.port.send(follower, self._prepare(first, log.chunk(first, log.last, self.memory.message_bytes(self._max_bytes))))
 
     def _offer_checkpoint(self, follower: Address) -> None:
         group, committed = self.group, self.state.committed
@@ -304,7 +304,7 @@ class LeaderLog(Part):
                 self.events.matched(message.first, min(last, self.matched), True)
         self._compare(message.first - 1, message.previous_hash, is_awaited=message.slow_path)
         if message.first > self.matched + 1 or self.admission.is_slice_over():
-            if len(self.out_of_order) < MAX_OUT_OF_ORDER or message.first == self.matched + 1:
+            if self._may_keep(message) or message.first == self.matched + 1:
                 self.out_of_order[message.first] = message
             self._expect(message.first, _UNKNOWN)
             return
@@ -312,6 +312,11 @@ class LeaderLog(Part):
         self._take_over_what_follows()
         self._learn_commit(message.committed)
         self._acknowledge()
+
+    def _may_keep(self, message: Prepare) -> bool:
+        """Whether another early Prepare fits the limits, if those that wait are like it."""
+        count, size = len(self.out_of_order), sum(len(operation) for entry in message.entries for operation in entry.operations)
+        return count < MAX_OUT_OF_ORDER and count * size <= self.memory.retention_bytes // 2
 
     def _compare(self, position: int, summary: bytes, is_awaited: bool) -> None:
         """Match our log up to `position` if it has the leader's hash there. Prepares that came out of order may then follow."""

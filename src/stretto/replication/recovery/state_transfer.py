@@ -214,11 +214,16 @@ class Upload:
         self.arrived = self.sent_ns = 0
 
     @property
+    def ahead_bytes(self) -> int:
+        """The bytes that are not acknowledged yet."""
+        return sum(size for _, size in self.ahead)
+
+    @property
     def is_due(self) -> bool:
         """Whether to send the next chunk now."""
         if self.place is None:
             return False
-        return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
+        return not self.ahead or self.ahead_bytes < min(self.arrived, _AHEAD_BYTES)
 
     @property
     def is_starting(self) -> bool:
@@ -370,7 +375,7 @@ class StateTransfer(Part):
         if transfer is None or not transfer.add(message):
             return self.group.ignore("entries that were not asked for")
         self.state.arrival = None
-        is_large = transfer.held_bytes >= _MAX_HELD_REPLIES * self._max_bytes
+        is_large = transfer.held_bytes >= _MAX_HELD_REPLIES * self.memory.message_bytes(self._max_bytes)
         if not transfer.complete and not (is_large and message.hash):
             return self._ask_for_next(transfer, source)
         if not transfer.verified(self.state.log, transfer.target_hash if transfer.complete else message.hash):
@@ -512,7 +517,7 @@ class StateTransfer(Part):
         elif is_replaced or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
             self.on_fetch_checkpoint(source, FetchCheckpoint(message.first, b"", b"", _FIRST_CHUNK_BYTES))
         else:
-            entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self._max_bytes)
+            entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self.memory.message_bytes(self._max_bytes))
             end = message.first + len(entries) - 1
             self.port.send(source, Entries(message.first, entries, self.group.life, log.hash_at(end) if end < message.last else b""))
             if source in self.state.checkpoints.kept_after:
@@ -555,7 +560,8 @@ class StateTransfer(Part):
             self.port.set_timer("give", NEXT_ITERATION_NS)
 
     def _next_receiver(self) -> Address | None:
-        return next((replica for replica, upload in self.given.items() if upload.is_due), None)
+        max_bytes = self.memory.retention_bytes // 4  # less than a send queue takes
+        return next((replica for replica, upload in self.given.items() if upload.is_due and upload.ahead_bytes <= max_bytes), None)
 
     def _send_chunk(self, destination: Address, upload: Upload) -> None:
         """Send the next chunk. If the checkpoint is not ready for reading, do a step of that preparation instead."""

@@ -317,7 +317,7 @@ class Bursts:
             wire.messages_dropped += len(messages)
             return []
         endpoints = self._group if destination is None else [self._peers.endpoints[destination]]
-        frames, oversize = wire.framing.pack(messages, self._max_messages)
+        frames, oversize = wire.framing.pack(messages, self._max_messages, saves_memory=transport.streams.memory.is_scarce)
         if transport.encryption is not None:
             frames = transport.encryption.channels.seal(ALL if destination is None else destination, frames)
         if oversize:

@@ -66,10 +66,6 @@ class Usage(NamedTuple):
         """The free memory as a multiple of the reserve."""
         return self.free_bytes / self.reserve_bytes
 
-    def without(self, held_bytes: int) -> Usage:
-        """The usage if this much were freed."""
-        return self._replace(free_bytes=self.free_bytes + held_bytes)
-
 
 def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: int) -> Usage:
     """The usage of a process with this resident memory and heap, whose next checkpoint will need `checkpoint_bytes`.
@@ -115,7 +111,7 @@ class MemoryMonitor:
         self._due_s = self._heap_due_s = 0.0
         with suppress(OSError):
             if (usage := self._tightest(Heap(), lambda allocated_bytes: 0)) is not None:
-                _update(budget, usage)
+                _update(budget, usage, 0)
                 budget.retention_bytes = int(_MIN_RETENTION * usage.reserve_bytes)
 
     def poll(self, host: NodeHost, replica: Any) -> None:
@@ -130,9 +126,9 @@ class MemoryMonitor:
             if measured is not None and measured.free_reserves < _TRIM:
                 self._due_s = now_s + _TRIM_INTERVAL_S
                 host.set_timer(TRIM_LOG, 0)
-            measured = measured and measured.without(replica.results.held_bytes)
-            _update(host.memory, measured)
-            self._usage = measured and measured.without(0 if arrival is None else arrival.held_bytes)  # an alarm would restart the fetch
+            _update(host.memory, measured, replica.results.held_bytes)
+            fetched_bytes = 0 if arrival is None else arrival.held_bytes  # they raise no alarm, which would restart the fetch
+            self._usage = measured and measured._replace(free_bytes=measured.free_bytes + replica.results.held_bytes + fetched_bytes)
         except (OSError, MemoryError) as error:  # the last measurement stays in effect
             host.failures.bear("measuring memory", error)
         usage = self._usage
@@ -169,12 +165,13 @@ class MemoryMonitor:
         return {"memory_limit_bytes": limit, "memory_used_bytes": max(0, limit - free)}
 
 
-def _update(budget: MemoryBudget, usage: Usage | None) -> None:
+def _update(budget: MemoryBudget, usage: Usage | None, result_bytes: int) -> None:
     if usage is None:
         budget.retention_bytes = budget.spare_bytes = UNLIMITED
         return
-    budget.retention_bytes = max(int(_MIN_RETENTION * usage.reserve_bytes), usage.free_bytes - usage.reserve_bytes)
-    budget.spare_bytes = usage.free_bytes - int(_SPARE * usage.reserve_bytes)
+    min_bytes = int(_MIN_RETENTION * usage.reserve_bytes)
+    budget.retention_bytes = max(min_bytes, usage.free_bytes + result_bytes - usage.reserve_bytes)
+    budget.spare_bytes = usage.free_bytes + max(0, result_bytes - min_bytes) - int(_SPARE * usage.reserve_bytes)
     budget.is_virtual = usage.limit.is_virtual
 
 

@@ -18,8 +18,8 @@ _process = ctypes.PyDLL(None)  # its calls hold the GIL, which Python's statisti
 
 _REPORT_BYTES = 65_536
 
-_FRAGMENT_BYTES = 131_072
-"""The size below which a free chunk of malloc may not fit the next value."""
+_FRAGMENT_BYTES = 1 << 20
+"""The size below which a free chunk of malloc may not fit the next message, or an arena of Python."""
 
 
 class Heap(NamedTuple):
