@@ -122,13 +122,13 @@ def test_a_host_can_see_which_query_runs() -> None:
     """So it can interrupt one that does not end."""
     cluster = Cluster("adaptive")
     replica, seen = cluster.replicas[0], list[tuple[bytes, ...]]()
-    execute, queries = replica.queries._query, replica.metrics()["queries"]
+    execute, queries = replica.queries.query, replica.metrics()["queries"]
 
     def watched(operation: bytes) -> bytes | None:
         seen.append(tuple(replica.answering))
         return execute(operation)
 
-    replica.queries._query = watched
+    replica.queries.query = watched
     cluster.call("read", reads=True)
     assert (seen, replica.answering) == ([(CODEC.encode("read"),)], ())
     assert replica.metrics()["queries"] == queries + 1
