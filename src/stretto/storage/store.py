@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -32,6 +33,8 @@ _RECORDS_A_FRAME, _BYTES_A_FRAME = 16, 1 << 19
 
 _MAX_DECODED_BYTES = 1 << 20
 """The size of a directory up to which a start holds all its records in memory."""
+
+_is_hint = attrgetter("is_hint")
 
 
 def decode_records(codec: Codec, files: ReadableFiles, contents: Sequence[File]) -> list[Any]:
@@ -289,7 +292,7 @@ class Store:
     @property
     def pending(self) -> bool:
         """Whether messages must wait for a `sync`: a compaction can begin, or a record that is no hint is not durable yet."""
-        return (self._compacted is not None and self._may_compact) or not all(record.is_hint for record in self._burst)
+        return (self._compacted is not None and self._may_compact) or not all(map(_is_hint, self._burst))
 
     @property
     def has_hints(self) -> bool:

@@ -250,7 +250,7 @@ class Disk:
         store = self._store
         if self._is_given_up:
             return
-        if store.pending or (store.has_hints and (with_hints or monotonic_ns() >= self._hints_due_ns)):
+        if store.pending or ((with_hints or monotonic_ns() >= self._hints_due_ns) and store.has_hints):
             try:
                 compaction = store.sync()
             except NoSpace:
