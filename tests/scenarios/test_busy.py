@@ -109,7 +109,7 @@ def test_a_view_waits_for_those_that_are_busy(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(StagePort, "late_ns", property(lambda port: late.get(port.address, 0)))
     stage, replicas = stage_of()
     _, r1, r2 = replicas
-    r1.view_change.suspect_leader()
+    r1.view_change.start(r1.view + 1, "leader suspected")
 
     def goes(flight: InFlight) -> bool:
         return 0 not in (flight.source, flight.destination) and not isinstance(flight.message, DoViewChange)
@@ -154,17 +154,17 @@ def test_views_that_commit_nothing_get_more_and_more_time() -> None:
     stage, replicas = stage_of()
     _, r1, _ = replicas
 
-    r1.view_change.suspect_leader()
+    r1.view_change.start(r1.view + 1, "leader suspected")
     stage.run(20 * MS)
     r1.view_change.attempts = 3
-    r1.view_change.suspect_leader()
+    r1.view_change.start(r1.view + 1, "leader suspected")
     began = stage.now_ns
     assert stage.ports[1].timers["escalate"] - began == 50 * MS << 3
     stage.run(50 * MS)
     assert r1.group.status is Status.NORMAL
     assert r1.view_change.attempts == 3
     open_sessions(stage, 1)
-    r1.view_change.suspect_leader()
+    r1.view_change.start(r1.view + 1, "leader suspected")
     assert r1.view_change.attempts == 0
 
 

@@ -91,7 +91,7 @@ def test_a_majority_with_amnesia_stops_when_it_meets_an_intact_replica(name: str
         if copies.replicas[0].group.last_normal_view > 0 and copies.replicas[1].group.last_normal_view > 0:
             break
         if copies.replicas[0].view == 0:
-            copies.replicas[0].view_change.suspect_leader()
+            copies.replicas[0].view_change.start(copies.replicas[0].view + 1, "leader suspected")
     copies.stage.restart(2)
     copies.stage.run(1_000 * MS)
     assert copies.stopped() == [0, 1]
@@ -111,11 +111,11 @@ def test_replicas_with_amnesia_do_not_overwrite_committed_entries(later_view: bo
     for index in (0, 1):
         copies.restore(index, old[index])
         copies.stage.restart(index)
-    copies.replicas[0].view_change.suspect_leader()
+    copies.replicas[0].view_change.start(copies.replicas[0].view + 1, "leader suspected")
     copies.client = copies.stage.client()
     copies.put(b"begin", b"x", b"y", b"z", b"xx", b"yy")
     if later_view:  # its StartView shows only what they have committed since
-        copies.replicas[1].view_change.suspect_leader()
+        copies.replicas[1].view_change.start(copies.replicas[1].view + 1, "leader suspected")
         copies.stage.run(100 * MS)
         assert copies.replicas[0].view_change.start_view.commit_base > 6
     copies.stage.restart(2)
@@ -186,7 +186,7 @@ def test_a_leader_may_lack_what_a_superquorum_has_without_it() -> None:
 def test_the_hash_at_the_log_start_is_compared_too() -> None:
     copies = Copies("multipaxos", checkpoint_operations=3)
     copies.put(*[b"x"] * 8)
-    copies.replicas[1].view_change.suspect_leader()
+    copies.replicas[1].view_change.start(copies.replicas[1].view + 1, "leader suspected")
     copies.stage.run(100 * MS)
     r1, r2 = copies.replicas[1:]
     assert r1.state.log.start > 1
@@ -217,7 +217,7 @@ def test_fetched_entries_are_no_evidence_of_amnesia() -> None:
     stage, r2 = copies.stage, copies.replicas[2]
     stage.crash(2)
     copies.put(b"a", b"b")
-    copies.replicas[1].view_change.suspect_leader()
+    copies.replicas[1].view_change.start(copies.replicas[1].view + 1, "leader suspected")
     stage.run(100 * MS)
     r2 = cast(Replica, stage.restart(2))
     in_view = r2.state.committed_in_view

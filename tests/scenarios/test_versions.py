@@ -521,7 +521,7 @@ def test_versions_of_a_member_that_lost_its_state_since_do_not_count() -> None:
     cluster.stage.run(500 * MS, goes)
     for replica in cluster.replicas:
         if not cluster.replicas[0].group.is_leader:
-            replica.view_change.suspect_leader()
+            replica.view_change.start(replica.view + 1, "leader suspected")
             cluster.stage.run(100 * MS, goes)
     assert cluster.replicas[0].group.is_leader
     cluster.stage.run(3_000 * MS, goes)
@@ -590,7 +590,7 @@ def test_a_view_starts_with_one_configuration_at_most() -> None:
             not {flight.source, flight.destination} & set(members) and not isinstance(flight.message, CodeVersion | ViewEntered)
         )
 
-    r1.view_change.suspect_leader()
+    r1.view_change.start(r1.view + 1, "leader suspected")
     stage.settle(without())
     for replica in cluster.replicas:  # or the leader would want the file's settings again
         replica.versions.reported.clear()
