@@ -17,6 +17,7 @@ import pytest
 
 from stretto.cli.main import run
 from stretto.lab.cli import mutants as mutants_command
+from stretto.lab.mutants import hunting
 from stretto.lab.mutants.hunters import PYTEST, network, scenario, swarm
 from stretto.lab.mutants.hunting import hunt, mutated
 from stretto.lab.mutants.mutant import Mutant, MutantError
@@ -168,6 +169,17 @@ def test_a_stale_mutant_aborts_the_command_before_any_hunt(monkeypatch: pytest.M
     assert printed.out == ""
     assert printed.err.count("\n") == 1
     assert "its old text occurs 0 times" in printed.err
+
+
+def test_without_the_scenarios_their_mutants_are_skipped_or_refused(monkeypatch, capsys, tmp_path) -> None:
+    monkeypatch.setattr(hunting, "_SCENARIOS", tmp_path / "missing")
+    monkeypatch.setattr(mutants_command, "MUTANTS", (replace(HARMLESS, hunter=scenario("test_queries.py")),))
+    assert run(["mutants", "--json"]) == 0
+    printed = capsys.readouterr()
+    assert json.loads(printed.out)["findings"] == []
+    assert "skipping 1 of 1 mutants: the hunt needs pytest and tests/scenarios" in printed.err
+    assert run(["mutants", "--only", "harmless"]) == 2
+    assert "cannot hunt harmless" in capsys.readouterr().err
 
 
 def test_an_unknown_mutant_is_named(capsys: pytest.CaptureFixture[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -18,7 +19,7 @@ from stretto.lab.cli.bars import Bars
 from stretto.lab.cli.options import NumberRange, seed_option
 from stretto.lab.cli.sweep import run_sweep
 from stretto.lab.mutants.generated import PARTS
-from stretto.lab.mutants.hunting import Finding, hunt, mutated
+from stretto.lab.mutants.hunting import Finding, hunt, mutated, obstacle
 from stretto.lab.mutants.mutant import Mutant
 from stretto.lab.mutants.table import MUTANTS
 
@@ -28,7 +29,7 @@ def _chosen(_context: click.Context, _parameter: click.Parameter, names: Sequenc
     for name in names:
         if name not in known:
             raise ConfigurationError(f"{name!r} is not a mutant; stretto mutants --list names them all", key="only")
-    return tuple(known[name] for name in names) or MUTANTS
+    return tuple(known[name] for name in names)
 
 
 @click.command("mutants")
@@ -85,8 +86,12 @@ def command(
     if sweep:
         return run_sweep(packages, seconds, seed, jobs, tests, record, as_json)
     if only_list:
-        _print_list(mutants, as_json)
+        _print_list(mutants or MUTANTS, as_json)
         return 0
+    for mutant in mutants:
+        if reason := obstacle(mutant):
+            raise ConfigurationError(f"cannot hunt {mutant.name}: {reason}", key="only")
+    mutants = mutants or _huntable()
     findings = _hunt_all(mutants, budget, jobs)
     if as_json:
         print_json({"mutants": len(mutants), "found": sum(finding.found for finding in findings), "findings": findings})
@@ -95,6 +100,13 @@ def command(
     else:
         _print_table(findings)
     return exit_status(not all(finding.found for finding in findings), interrupted=len(findings) < len(mutants))
+
+
+def _huntable() -> tuple[Mutant, ...]:
+    """The mutants that this installation can hunt. Says why the others are skipped."""
+    for reason, count in Counter(filter(None, map(obstacle, MUTANTS))).items():
+        Console(stderr=True).print(f"skipping {count} of {len(MUTANTS)} mutants: {reason}")
+    return tuple(mutant for mutant in MUTANTS if obstacle(mutant) is None)
 
 
 def _print_list(mutants: Sequence[Mutant], as_json: bool) -> None:

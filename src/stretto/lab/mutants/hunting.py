@@ -12,6 +12,7 @@ from asyncio.subprocess import PIPE
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
@@ -70,6 +71,13 @@ def plant(mutant: Mutant, directory: Path) -> None:
 
 def _file(mutant: Mutant) -> Path:
     return Path(*mutant.module.split(".")[1:]).with_suffix(".py")
+
+
+def obstacle(mutant: Mutant) -> str | None:
+    """Why this installation cannot hunt the mutant; None if it can."""
+    if mutant.hunter.command == PYTEST and not (_SCENARIOS.is_dir() and find_spec(PYTEST)):
+        return "the hunt needs pytest and tests/scenarios; run it in a source tree, after `make setup`"
+    return None
 
 
 async def hunt(mutant: Mutant, seconds: float | None = None) -> Finding:
