@@ -22,6 +22,16 @@ def test_every_listed_command_exists() -> None:
         assert command.help, f"stretto {name} has no help"
 
 
+@pytest.mark.thorough
+def test_summaries_of_subcommands_fit_a_line() -> None:
+    context = click.Context(main.stretto, terminal_width=78)
+    for name in main.stretto.list_commands(context):
+        if isinstance(group := main.stretto.get_command(context, name), click.Group):
+            formatter = context.make_formatter()
+            group.format_commands(context, formatter)
+            assert "...\n" not in formatter.getvalue()
+
+
 @pytest.mark.processes
 def test_help_imports_no_command() -> None:
     program = (

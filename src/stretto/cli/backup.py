@@ -75,7 +75,7 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
 @file_argument
 @json_option
 def verify(file: Path, as_json: bool) -> None:
-    """Check every byte of a backup, and show its service, cluster and log position."""
+    """Check every byte of a backup. Show its service, cluster and log position."""
     import msgspec
 
     from stretto.storage.backup import check
@@ -92,7 +92,7 @@ def verify(file: Path, as_json: bool) -> None:
 @file_argument
 @click.pass_obj
 def dump(owns_process: bool, file: Path) -> None:
-    """Print the data in a backup as JSON lines, one for each item of the service's containers.
+    """Print the data in a backup as JSON lines. There is one for each item of the service's containers.
 
     A line has the name of the "container", the "value", and for a map the "key". Bytes are in base64. The command imports the
     service that the backup names, and loads the whole state into memory. It runs no upgrade.
@@ -121,7 +121,7 @@ def dump(owns_process: bool, file: Path) -> None:
 @config_option
 @json_option
 def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bool) -> None:
-    """Write the best survivor's state to FILE, after a majority of the replicas is permanently lost.
+    """Write the best survivor's state to FILE. Use this after a majority of the replicas is permanently lost.
 
     A SOURCE is the HOST:PORT of a running replica or observer, or the data directory of a stopped replica. Name every survivor:
     the command compares their logs. Even the best one may lack acknowledged calls. Entries that were not known to be committed

@@ -52,7 +52,7 @@ def init(
     durability: Durability,
     http: bool,
 ) -> None:
-    """Write a configuration for a cluster on the loopback address, on free ports."""
+    """Write a configuration for a cluster on free loopback ports."""
     from stretto import catalog
     from stretto.cli.redis_clusters import redis_config
     from stretto.runtime.local.cluster import LocalCluster, loopback_config
@@ -98,7 +98,7 @@ def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
 @click.option("--repair", is_flag=True, help="Replicas with damaged data move it aside, and recover from the others.")
 @click.option("--restore", type=click.Path(path_type=Path), help="Bootstrap a new cluster from this backup.", metavar="FILE")
 def up(directory: Path, repair: bool, restore: Path | None) -> None:
-    """Start all replicas and sequencers that are not running, and wait until they serve.
+    """Start all replicas and sequencers that are not running. Wait until they serve.
 
     Replicas that died recover from the others. With durability "disk", every replica restarts from its data.
     """

@@ -157,7 +157,7 @@ def cas(store: Store, key: str, values: tuple[str, ...], absent: bool) -> int:
 @click.argument("amount", type=INTEGER, default=1)
 @_options
 def incr(store: Store, key: str, amount: int) -> None:
-    """Add AMOUNT, or 1, to the decimal number stored at KEY; prints the new number."""
+    """Add AMOUNT, or 1, to the decimal number stored at KEY. Print the new number."""
     number = store.call("increment", store.encode(key), amount)
     store.show(number, str(number))
 
@@ -167,7 +167,7 @@ def incr(store: Store, key: str, amount: int) -> None:
 @click.option("--limit", type=INTEGER, default=100, show_default=True, help="Print at most this many.")
 @_options
 def scan(store: Store, prefix: str, limit: int) -> None:
-    """Print the keys that begin with PREFIX, in order, each with a tab and its value."""
+    """Print the keys that begin with PREFIX, in order. Each is followed by a tab and its value."""
     items = [(store.decode(key), store.decode(value)) for key, value in store.call("scan", store.encode(prefix), limit)]
     store.show(items, "\n".join(f"{_field(key)}\t{_field(value)}" for key, value in items) or None)
     if len(items) == limit:

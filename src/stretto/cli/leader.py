@@ -35,10 +35,10 @@ def command() -> None:
 @click.option("--timeout", default=30.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
 def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
-    """Transfer leadership to replica INDEX; by default, to the follower that lags least.
+    """Transfer leadership to replica INDEX. The default is the follower that lags least.
 
-    Calls pause for one view change. Without this, the others notice a leader that stops only after leader_timeout_ms. Exit status
-    1 if another replica leads afterwards.
+    Calls pause for one view change. Use this before the leader's machine is disconnected: the others notice a lost machine only after
+    leader_timeout_ms. Exit status 1 if another replica leads afterwards.
     """
     from stretto.replication.messages import TransferLeadership, TransferReply
 

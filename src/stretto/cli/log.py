@@ -38,7 +38,7 @@ command.add_command(skip)
 @directory_argument
 @json_option
 def inspect(directory: Path, as_json: bool) -> None:
-    """Show the current files, the oldest first: frames, records by type, and the log positions after each file.
+    """Show the current files, the oldest first. List frames, records by type, and the log positions after each file.
 
     The first line names the last view that the replica entered. The last line names the position that its checkpoint covers.
     """

@@ -58,7 +58,7 @@ def command() -> None:
 @source_option
 @json_option
 def show(source: ConfigSource, write: bool, as_json: bool) -> None:
-    """Show the current members, the replicas that wait to join, and which of them lack the state."""
+    """Show the current members and the replicas that wait to join. Say which of them lack the state."""
     from stretto.runtime.admin.seeds import load_source
 
     if write and isinstance(source, ClusterUrl):
@@ -142,7 +142,7 @@ def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, a
 @timeout_option
 @json_option
 def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: float, as_json: bool) -> None:
-    """Replace the member at OLD, which may be down, by the replica that waits at NEW."""
+    """Replace the member at OLD by the replica that waits at NEW. OLD may be down."""
     config, joining = _present(source)
     if new not in config.places:  # else that has been done
         _require_member(config, former)

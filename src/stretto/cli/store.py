@@ -23,7 +23,7 @@ def command() -> None:
 @click.option("--by-hash/--by-range", default=None, help="How the store was sharded, if its map and its keys do not show it.")
 @json_option
 def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
-    """Give each key one owner again, after a group was restored from a backup or re-created empty.
+    """Give each key one owner again. Use this after a group was restored from a backup or re-created empty.
 
     Name all groups as programs do, each with its configuration file or URL, and the one with the map first:
 

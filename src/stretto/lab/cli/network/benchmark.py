@@ -15,7 +15,7 @@ from stretto.lab.bench.network import benchmark
 @json_option
 @click.option("--messages", default=2_000, show_default=True, help="Messages a run; more take longer.")
 def command(messages: int, as_json: bool) -> None:
-    """Measure the model's speed on one core, in packet-hops a second (packets through simulated queues, other traffic included)."""
+    """Measure the model's speed on one core. The unit is packet-hops a second (packets in simulated queues, other traffic included)."""
     lines: list[dict[str, Any]] = []
     for line in benchmark(messages):
         lines.append(line)

@@ -60,7 +60,7 @@ def command(
     plot: Path | None,
     **base: Any,
 ) -> None:
-    """Measure how many messages reach receivers in different orders, by design and load.
+    """Measure reordering by design and load. It counts the messages that reach receivers in different orders.
 
     Senders and receivers are placed at random over the network, receivers in racks of their own as far as there are racks.
     """

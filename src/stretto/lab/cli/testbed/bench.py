@@ -48,7 +48,7 @@ def command(
     as_json: bool,
     **load: Any,
 ) -> int:
-    """Protocols over designs of multicast, on the switches of a testbed.
+    """Measure protocols over multicast designs on a testbed.
 
     Replicas, sequencers and client processes are on hosts of their own and multicast through the switches. With --json one line is
     printed for each protocol and design, as by stretto bench. Exit status 1 if a call failed or a protocol could not be measured.

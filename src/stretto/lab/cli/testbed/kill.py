@@ -12,7 +12,7 @@ from stretto.lab.cli.testbed.options import element_argument, name_option
 @element_argument
 @name_option
 def command(element: str, name: str) -> None:
-    """Take the power from a switch, such as root0, or cut a link, such as root0-p0a0."""
+    """Power off a switch, or cut a link. A switch is named like root0, and a link like root0-p0a0."""
     from stretto.lab.testbed.fabric import Fabric
 
     echo(f"{element} is killed" if Fabric.existing(name).kill(element) else f"{element} was killed already")

@@ -54,7 +54,7 @@ def command(
     plot: Path | None,
     **base: Any,
 ) -> None:
-    """Measure how many messages reach receivers in different orders, on real switches.
+    """Measure reordering on real switches.
 
     Uses the testbed that is up, or one that is up for this run only. The group, the messages and the measures are those of `stretto network
     reorder`. Sockets on the hosts send and receive; what is measured is the order in which the kernel received the messages. With

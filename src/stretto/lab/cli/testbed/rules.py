@@ -16,7 +16,7 @@ from stretto.lab.cli.testbed.options import controller_of, name_option
 @click.option("--switch", help="Only this switch.")
 @json_option
 def command(name: str, switch: str | None, as_json: bool) -> None:
-    """Show the rules for multicasts that the switches obey, read back from them, and how many packets each rule has matched."""
+    """Read back the switches' multicast rules. Show how many packets each rule has matched."""
     fabric, client = controller_of(name)
     if switch is not None and switch not in fabric.plan.switches:
         raise ConfigurationError(f"{switch!r} is not a switch of testbed {name}", key="--switch")

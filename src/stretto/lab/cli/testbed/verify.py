@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @name_option
 @json_option
 def command(name: str, as_json: bool) -> int:
-    """Read back the switches' tables, and check them against the compiled rules and the design's guarantees.
+    """Check the switches' tables. They are read back, and compared with the compiled rules and the design's guarantees.
 
     Exit status 1 if not. Switches that have failed are not asked.
     """
