@@ -51,7 +51,7 @@ class Synchronisation(Part):
     - `next_sync_position`: when an append reaches this position, `on_sync_position` is called: at
       the leader, a round is due; at a follower, a Sync can be answered.
     - `round`: at the leader, the open round. `wanted`: whether another round is to follow at once.
-    - `awaited`: at a follower, the position of a Sync that it has not replied yet.
+    - `awaited`: at a follower, the position of a Sync that it has not replied to yet.
     - `overdue`: a committed position, and its hash, that our log has not reached yet. `conflicts`:
       how many each client has reported.
     """
@@ -328,7 +328,7 @@ class Synchronisation(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`. Only the leader has a round, about a position of its log; only a follower has a Sync to reply."""
+        """See `Part`. Only the leader has a round, about a position of its log; only a follower has a Sync to reply to."""
         if self.round is not None:
             assert self.group.is_leader
             assert self.round.position <= self.state.log.last

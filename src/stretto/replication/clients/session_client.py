@@ -281,7 +281,7 @@ class SessionClient(ABC):
         return sent
 
     def on_other_answer(self, message: Any) -> None:
-        """Handle a reply to no outstanding request. If it announces a view, retransmit the requests that its leader has not replied."""
+        """Handle a reply to no outstanding request. If it announces a view, retransmit the requests that its leader has not replied to."""
         if message.session != ANNOUNCEMENT:
             return self.ignore(LATE_REPLY)
         for sent in self._sent.values():
