@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import os
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,6 @@ from stretto.lab.verify.register import CasRegister
 from stretto.lab.verify.search import Step
 
 HERE = Path(__file__).parent / "histories"
-RECORDED = Path(__file__).parents[4] / "shared" / "data" / "histories"
-"""Recorded histories from elsewhere with known verdicts. They may be missing."""
 
 
 def from_log(*lines: str) -> list[Step]:
@@ -50,11 +49,13 @@ def test_files_that_are_not(name: str) -> None:
     assert verdict(HERE / name) == NOT_LINEARIZABLE
 
 
-@pytest.mark.skipif(not RECORDED.is_dir(), reason="the recorded histories are missing")
+@pytest.mark.skipif("STRETTO_HISTORIES" not in os.environ, reason="STRETTO_HISTORIES names no folder of recorded histories")
 def test_recorded_histories() -> None:
-    with (RECORDED / "cas_register" / "verdicts.csv").open() as file:
-        expected = {RECORDED / "cas_register" / row["file"]: row["linearizable"] == "true" for row in csv.DictReader(file)}
-    expected |= {file: file.stem.endswith("-ok") for file in (RECORDED / "kv").glob("*.txt")}
+    """The folder has Porcupine's test data: Jepsen logs with their verdicts in `cas_register`, and EDN histories in `kv`."""
+    recorded = Path(os.environ["STRETTO_HISTORIES"])
+    with (recorded / "cas_register" / "verdicts.csv").open() as file:
+        expected = {recorded / "cas_register" / row["file"]: row["linearizable"] == "true" for row in csv.DictReader(file)}
+    expected |= {file: file.stem.endswith("-ok") for file in (recorded / "kv").glob("*.txt")}
     assert len(expected) >= 24
     assert {file: verdict(file) == OK for file in expected} == expected
 

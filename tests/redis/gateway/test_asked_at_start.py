@@ -14,7 +14,7 @@ SET a 1|SET a 2 EX 100|INCR n|DECR n|APPEND a x|LPUSH l 1 2|RPOP l|LPOP l|HSET h
 ZADD z 1 a|ZINCRBY z 1 a|ZREM z a|DEL a|SET a 1|RENAME a b|EXPIRE b 100|PERSIST b|EXPIRE b -1|MSET x 1 y 2|COPY x z2
 XADD st * a b|SETEX q 100 v|LPUSH l 1|LMOVE l m LEFT RIGHT|GETDEL x|SETRANGE y 1 z|SADD s1 a|SMOVE s1 s2 a|ZADD zz 1 a
 ZUNIONSTORE zu 1 zz|PFADD pf a|SETBIT bb 1 1|GETEX y EX 50|GETEX y PERSIST|MOVE y 1|HINCRBY h2 f 1|LSET m 0 v|LTRIM m 1 0
-SORT zz BY nosort STORE so|XGROUP CREATE st g $|SET px v PX 50
+SORT zz BY nosort STORE so|XGROUP CREATE st g $
 """
 REQUESTS = """
 CLIENT TRACKING ON|CLIENT TRACKINGINFO|CLIENT TRACKING OFF|CLIENT GETREDIR|CLIENT CACHING YES|CLIENT PAUSE 1
@@ -41,6 +41,7 @@ def asked(port):
     for command in words_of(CHANGES):
         client.call(command)
     client.call([b"EVAL", b"redis.call('set', 'ev', 1) redis.call('lpush', 'evl', 1)", b"0"])
+    client.call([b"SET", b"px", b"v", b"PX", b"50"])  # last, so that its expiry follows all other notifications
     time.sleep(0.2)
     assert client.call([b"GET", b"px"]) == ("$", None)
     client.call([b"PUBLISH", b"__key__:end", b"end"])
