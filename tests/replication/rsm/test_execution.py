@@ -81,7 +81,8 @@ CALLS = [
 
 def run(machine, calls, client=99):
     configuration = ReplicatedState(machine, 10, 100, max_result_bytes=2 * LARGE).configuration
-    return execute(machine, Request(client, 1, 1, 0, 0xFFFF_FFF0, tuple(map(encode, calls))), 1234, configuration)
+    request, large = Request(client, 1, 1, 0, 0xFFFF_FFF0, tuple(map(encode, calls))), []
+    return *execute(machine, request, 1234, configuration, lambda *pair: large.append(pair)), large
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import cast
 
@@ -10,23 +11,24 @@ from stretto.core.roles import FIRST_READER, NOT_PERMITTED
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, BatchMachine, Interrupted, StateMachine, Undo
 from stretto.replication.messages import Configuration, Request, Results
 
-Large = list[tuple[bytes, bytes]]
-"""Large results, as pairs of a reference and the result that it replaces."""
+KeepResult = Callable[[bytes, bytes], None]
+"""Takes a reference and the large result that it replaces."""
 
 
-def execute(machine: StateMachine, request: Request, time_ns: int, configuration: Configuration) -> tuple[Results, tuple[Undo, ...], Large]:
+def execute(
+    machine: StateMachine, request: Request, time_ns: int, configuration: Configuration, keep: KeepResult | None
+) -> tuple[Results, tuple[Undo, ...]]:
     """Execute the operations of a request, one after the other.
 
-    Returns their results, the undo data of those that changed something, and the large results. If the machine raises Interrupted, all of
-    them are undone.
+    Returns their results, and the undo data of those that changed something. If the machine raises Interrupted, all of them are undone.
+    Each large result goes to `keep` at once, since all of them together may not fit the memory.
     """
     operations, entropy, reads_only = request.operations, request.entropy, request.client >= FIRST_READER
     results: list[bytes] = []
     undos: list[Undo] = []
-    large: Large = []
     try:
         if len(operations) > 1 and not reads_only and "execute_all" in vars(type(machine)):
-            on_large = partial(shorten, machine, configuration.max_result_bytes, large)
+            on_large = partial(shorten, machine, configuration.max_result_bytes, keep)
             cast(BatchMachine, machine).execute_all(operations, time_ns, entropy, results, undos, on_large)
         else:
             run = machine.execute
@@ -36,7 +38,7 @@ def execute(machine: StateMachine, request: Request, time_ns: int, configuration
                     machine.undo(undo)
                     result, undo = NOT_PERMITTED, None
                 if len(result) > LARGE:
-                    result, undo = shorten(machine, configuration.max_result_bytes, large, result, undo)
+                    result, undo = shorten(machine, configuration.max_result_bytes, keep, result, undo)
                 results.append(result)
                 if undo is not None:
                     undos.append(undo)
@@ -48,17 +50,20 @@ def execute(machine: StateMachine, request: Request, time_ns: int, configuration
         raise
     if len(results) > FEW and are_large(results):
         short = references_to(results, bool(undos))
-        large.extend((reference, result) for reference, result in zip(short, results, strict=True) if reference is not result)
+        for reference, result in zip(short, results, strict=True):
+            if keep is not None and reference is not result:
+                keep(reference, result)
         results = short
-    return tuple(results), tuple(undos), large
+    return tuple(results), tuple(undos)
 
 
-def shorten(machine: StateMachine, max_bytes: int, large: Large, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
-    """Replace a large result by a reference, and add both to `large`. Above `max_bytes`, undo the operation and return a failure."""
+def shorten(machine: StateMachine, max_bytes: int, keep: KeepResult | None, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
+    """Replace a large result by a reference, and pass both to `keep`. Above `max_bytes`, undo the operation and return a failure."""
     if len(result) > max_bytes:
         if undo is not None:
             machine.undo(undo)
         return too_large(len(result), max_bytes), None
     reference = reference_to(result, undo is not None)
-    large.append((reference, result))
+    if keep is not None:
+        keep(reference, result)
     return reference, undo
