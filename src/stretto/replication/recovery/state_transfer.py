@@ -287,7 +287,7 @@ class StateTransfer(Part):
         self._catching_up: dict[Address, tuple[int, int]] = {}  # the checkpoint that a receiver got, and until when it gets no newer one
         self._trimmer = LogTrimmer(self.state)
         self._on_complete = on_complete
-        self._drop = shared.find(StateDrop)
+        self._drop = next((part for part in shared.parts if isinstance(part, StateDrop)), None)  # an observer has none
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._chunk_timeout_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
         self._asked_ns: dict[Address, int] = {}  # when each replica was first asked for the next chunk
@@ -325,7 +325,8 @@ class StateTransfer(Part):
         self.current = None
         self.state.arrival = None
         self.port.cancel_timer("fetch")
-        self._drop.cancel()
+        if self._drop is not None:
+            self._drop.cancel()
 
     def adopt(self, position: int, entries: Sequence[Request]) -> None:
         """Make the log, which equals the group's up to `position`, continue with exactly `entries`. Displaced entries become pending."""
@@ -451,7 +452,7 @@ class StateTransfer(Part):
         transfer.early.clear()
         self._asked_ns = {}
         self.port.set_timer("fetch", ROUND_NS)
-        if not self.port.durable:
+        if self._drop is not None and not self.port.durable:
             self._drop.ask()
 
     def take_over(self, former: StateTransfer) -> None:
