@@ -121,7 +121,7 @@ async def _play(mutant: Mutant, seconds: float) -> Finding:
     words = [PYTEST, *_PYTEST_OPTIONS, *(f"{_SCENARIOS}/{test}" for test in mutant.hunter.options)]
     with TemporaryDirectory(prefix="stretto-mutant-") as directory:
         plant(mutant, Path(directory))
-        status, output, _ = await _run(words, Path(directory), seconds)
+        status, output, _ = await _run(words, Path(directory), seconds, STRETTO_PURE="1")  # a compiled path would hide the mutant
         finding = partial(Finding, mutant.name, mutant.rule, str(mutant.hunter), effort={}, seconds=round(monotonic() - began, 1))
         printed = " ".join(output.decode(errors="replace").split())
         text = printed[-500:]
@@ -131,7 +131,7 @@ async def _play(mutant: Mutant, seconds: float) -> Finding:
             return finding(found=False, kind="the hunter failed", description=text)
         if any(error in printed for error in _NO_PROGRAM):
             return finding(found=False, kind="the mutant is no program", description=text)
-    status, _, _ = await _run(words, PACKAGE.parent, seconds)
+    status, _, _ = await _run(words, PACKAGE.parent, seconds, STRETTO_PURE="1")
     return finding(found=status == 0, kind="the scenario fails" if status == 0 else "found without the mutant too", description=text)
 
 
@@ -149,13 +149,13 @@ def _shown(report: dict[str, Any], directory: Path) -> tuple[str, str, list[str]
     return None
 
 
-async def _run(words: Sequence[str], package: Path, limit: float) -> tuple[int | None, bytes, str]:
+async def _run(words: Sequence[str], package: Path, limit: float, **variables: str) -> tuple[int | None, bytes, str]:
     """Run a module, with the package in this directory. Returns its exit status (None if killed at `limit` seconds) and its output."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
         *words,
-        env=os.environ | {"PYTHONPATH": str(package)},
+        env=os.environ | variables | {"PYTHONPATH": str(package)},
         cwd=package,
         stdout=PIPE,
         stderr=PIPE,
