@@ -42,7 +42,7 @@ _INTERVAL_S, _INTERVAL_BYTES = 0.2, 1 << 20
 """An active replica is measured after this time or this growth of its log, undo data or fetched state. An idle one wakes once a second."""
 
 _TRIM_INTERVAL_S = 0.025
-"""The interval while memory is scarce. Reads take memory too, for their large results, and hardly grow the log."""
+"""The interval while memory is scarce and the state may still grow. A small call can store a large value."""
 
 _HEAP_PAUSE = 30
 """The pause after a measurement of the heap, as a multiple of its CPU time."""
@@ -124,7 +124,7 @@ class MemoryMonitor:
         try:
             measured = self._measure(partial(_checkpoint_bytes, host, replica))
             if measured is not None and measured.free_reserves < _TRIM:
-                self._due_s = now_s + _TRIM_INTERVAL_S
+                self._due_s = now_s + (_INTERVAL_S if self._is_low else _TRIM_INTERVAL_S)
                 host.set_timer(TRIM_LOG, 0)
             _update(host.memory, measured, replica.results.held_bytes)
             fetched_bytes = 0 if arrival is None else arrival.held_bytes  # they raise no alarm, which would restart the fetch
