@@ -29,7 +29,7 @@ class MemoryBudget:
 
     @property
     def is_scarce(self) -> bool:
-        """Whether the messages of one burst could exceed the budget."""
+        """Whether to avoid temporary buffers of several megabytes."""
         return self.retention_bytes < _SCARCE_BYTES
 
     def message_bytes(self, max_bytes: int) -> int:

@@ -37,8 +37,8 @@ takes less than a millisecond. Larger commits make larger steps, so that the wor
 _BYTES_AT_ONCE = 1_024
 """The bytes of newly replaced data for which a step drops one more operation, so that memory is freed as fast as it is taken."""
 
-_CHUNK_BYTES = 1 << 20
-"""The bytes of a chunk of a checkpoint that is read at once."""
+_CHUNK_BYTES, _SMALL_CHUNK_BYTES = 1 << 20, 1 << 16
+"""The bytes of a chunk of a checkpoint that is read at once, and if memory is scarce: writing a chunk takes about ten copies."""
 
 
 def doubled(base: int, limit: int) -> int:
@@ -232,12 +232,12 @@ class Checkpoints:
             return None
         return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data)
 
-    def pieces(self) -> Iterator[StoredChunk]:
+    def pieces(self, *, saves_memory: bool = False) -> Iterator[StoredChunk]:
         """Yield all chunks of the newest checkpoint, if there is one."""
         checkpoint = self.newest
         cursor: bytes | None = b""
         while checkpoint is not None and cursor is not None:
-            chunk = self.read("pieces", checkpoint, cursor, _CHUNK_BYTES)
+            chunk = self.read("pieces", checkpoint, cursor, _SMALL_CHUNK_BYTES if saves_memory else _CHUNK_BYTES)
             if chunk is not None:
                 yield as_record(chunk)
                 cursor = chunk.following
