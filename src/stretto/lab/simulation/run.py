@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -12,7 +12,7 @@ from typing import Any
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import cluster_tag_of
 from stretto.core.model import Model
-from stretto.core.node import Address, Node, Port, Replica
+from stretto.core.node import Address, Message, Node, Port, Replica
 from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
 from stretto.core.state_machine import OUT_OF_MEMORY, SKIPPED, NullMachine, StateMachine
 from stretto.core.trace import Tracer
@@ -32,6 +32,9 @@ from stretto.lab.simulation.result import FoundViolation, SimulationResult, perc
 from stretto.lab.simulation.spec import WRONG_NS, SimulationSpec
 from stretto.lab.simulation.world import Codec, Machine, World
 from stretto.lab.verify.calls import CallObserver
+from stretto.lab.verify.conformance.replies import ReplyObserver
+from stretto.lab.verify.conformance.rules import RULES
+from stretto.lab.verify.conformance.views import ViewObserver
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.leases import check_leases
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, at_most, check, is_linearization
@@ -133,7 +136,8 @@ class Simulation:
         self._newest = newest = newer_machine or machine
         self._members = None if observer is None else self._changing_members(observer, waiting, newest)
         self._faults = self._begin_faults(network, workload)
-        self._calls = CallObserver(newest)
+        self._rules = RULES.get(protocol.name) if spec.checks else None
+        self._calls = CallObserver(newest, None if self._rules is None else ReplyObserver(self._rules))
         self._coverage = Coverage(lambda: self._faults.active)
         self._begin_checks()
         random, calls = Random(f"{spec.seed}/load"), self._calls if spec.checks else None
@@ -327,12 +331,29 @@ class Simulation:
         """Let observers see the reports, the logs and the disks of the current cluster."""
         self.world.on_report = self._reported
         nodes, restored = [replica.node for replica in self.lifecycle.replicas], None if self._backup is None else self._restored
-        self._logs = LogObserver(nodes, self._newest, self._calls.committed, restored)
+        self._logs = LogObserver(nodes, self._newest, self._committed, restored)
         self._standings = StandingObserver(nodes)
+        self._views = None if self._rules is None else ViewObserver(self._rules, nodes)
         self._logs.distrusted = self._standings.distrusted = self.lifecycle.damaged
         if self.spec.checks:
             self.world.watch = self._watch
             self.world.watch_disk = self._watch_disk
+            self.world.on_delivery = self._delivered
+
+    def _committed(self, position: int, summary: bytes, entry: Any, results: Sequence[bytes] | None) -> None:
+        self._calls.committed(position, summary, entry, results)
+        if self._views is not None:
+            self._views.committed(position, entry)
+
+    def _delivered(self, machine: Machine, sender: Address, message: Message) -> None:
+        if self._calls.replies is not None and 0 <= machine.address - CLIENT_ADDRESSES < len(self.clients):
+            self._calls.replies.received(machine.address, machine.node.n, sender, message)
+
+    def _observe(self, host: Machine, replica: Replica, start: Start, has_state: bool) -> None:
+        epoch = 0 if start.membership is None else start.membership.epoch
+        self._standings.began_epoch(host.address, replica, epoch, has_state)
+        if self._views is not None:
+            self._views.attach(host.address, replica, epoch)
 
     def _restored(self, life: bytes, summary: bytes) -> None:
         assert self._backup is not None
@@ -425,7 +446,7 @@ class Simulation:
         assert start.membership is not None
         if self.spec.checks:
             self._logs.began_epoch(host.address, replica, start.membership.view, start.former is not None)
-            self._standings.began_epoch(host.address, replica, start.membership.epoch, has_state)
+            self._observe(host, replica, start, has_state)
 
     def _restart(self, host: Machine, start: Start, kept_state: bool) -> None:
         if self._members is not None and start.membership is None:
@@ -437,7 +458,7 @@ class Simulation:
             replica = self._new_replica(port, start)
             if self.spec.checks:
                 self._logs.began_again(host.address, replica, kept_state)
-                self._standings.began_epoch(host.address, replica, 0 if start.membership is None else start.membership.epoch, kept_state)
+                self._observe(host, replica, start, kept_state)
             return replica
 
         host.start(begin)
@@ -480,6 +501,8 @@ class Simulation:
         if machine.address < len(self._replicas):
             self._logs.after_step(machine.address)
             self._standings.after_step(machine.address)
+            if self._views is not None:
+                self._views.after_step(machine.address)
 
     def _is_failed_undo(self, error: Exception) -> bool:
         """Whether a replica could not undo a change, since its state was damaged. Its process logs that and exits."""

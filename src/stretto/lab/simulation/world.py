@@ -94,6 +94,8 @@ class World:
         self.on_report: Callable[[Address, str, dict[str, Any]], None] | None = None
         self.on_crash: Callable[[Machine], None] | None = None
         self.tap: Callable[[Address, Address, list[Message]], None] | None = None
+        self.on_delivery: Callable[[Machine, Address, Message], None] | None = None
+        """Called with the receiver, the sender and the message, before a node handles it."""
         self.watchdog_ns = 0
         self.has_multicast = True  # if not, a machine sends a copy to each replica, and pays for each
         self.post: EncryptedDelivery | None = None
@@ -550,7 +552,7 @@ class Machine:
     def _receive(self, source: Address, messages: list[Message]) -> int:
         world = self._world
         tracer = world.tracer
-        watch = world.watch
+        watch, on_delivery = world.watch, world.on_delivery
         on_message = self.node.on_message
         sender = source if world.members is None else world.members.node_at(self, source)
         for message in messages:
@@ -558,6 +560,8 @@ class Machine:
                 break
             if tracer is not None:
                 tracer(Delivered(world.now_ns, self.address, source, described(message)))
+            if on_delivery is not None:
+                on_delivery(self, sender, message)
             on_message(sender, message)
             if watch is not None:
                 watch(self)

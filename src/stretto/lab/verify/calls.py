@@ -26,6 +26,7 @@ from stretto.core.state_machine import (
     VersionedMachine,
     set_cluster_version,
 )
+from stretto.lab.verify.conformance.replies import ReplyObserver
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.logs import CONFIGURATION, OPENING
 from stretto.lab.verify.queries import QueryObserver, text_of
@@ -46,8 +47,10 @@ class CallObserver:
     results. An operation that changed nothing may be sent again if its large result is lost: its last request is the one that counts.
     """
 
-    def __init__(self, machine: Callable[[], StateMachine]) -> None:
+    def __init__(self, machine: Callable[[], StateMachine], replies: ReplyObserver | None = None) -> None:
         self.history: list[Operation] = []
+        self.replies = replies
+        """Checks the quorum of each result, if the protocol has a specification."""
         self._reference = machine()
         self._cluster_version = 1
         set_cluster_version(self._reference, self._cluster_version)
@@ -113,9 +116,15 @@ class CallObserver:
 
     def returned(self, operation: Operation) -> None:
         """Record that the call ended, with the result or error that `operation` now has."""
-        if operation.result is None or self.queries.returned(operation):
+        if operation.result is None:
+            return
+        if self.queries.returned(operation):
+            if self.replies is not None:
+                self.replies.check_query(operation)
             return
         op_id = self._op_ids[id(operation)]
+        if self.replies is not None:
+            self.replies.check_request(operation, *op_id[:2])
         committed = self._committed.get(op_id)
         if committed is None:
             self._accepted[op_id] = operation
