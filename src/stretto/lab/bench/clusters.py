@@ -47,8 +47,10 @@ class Cluster(Servers):
 
     def __init__(self, site: Site, settings: Settings, durability: Durability, other: Side | None = None) -> None:
         self._site = site
-        self._config = config = _configure(site, settings, durability)
-        self._file = file = f"{config.name}/cluster.toml"
+        self._directory = f"bench-{token_hex(4)}"
+        name = self._directory if other is None else ""  # the first release has no cluster names
+        self._config = config = _configure(site, name, settings, durability)
+        self._file = file = f"{self._directory}/cluster.toml"
         self.target = {"client": "stretto", "file": file}
         self.environment = {} if other is None else {"PYTHONPATH": str(other.source)}
         self.adapts_s = _PATH_CHANGE_S if config.protocol == "adaptive" and not site.is_loopback else 0.0
@@ -58,12 +60,12 @@ class Cluster(Servers):
         self.processes = []
         for index, host in enumerate(site.servers):
             command = [host.python, "-P", "-m", "stretto", "replica", "--config", file, "--index", index, "--bootstrap"]
-            data = ["--data", f"{config.name}/{index}"] if durability == "disk" else []
+            data = ["--data", f"{self._directory}/{index}"] if durability == "disk" else []
             self.processes.append(host.start(f"replica {index}", [*command, *data], self.environment))
         if other is None:
             self.wait_for(site.servers[0], probes.replicas_ready, file)
-        else:  # it may have another message version
-            self.wait_for(site.servers[0], probes.command, ["status", "--config", file], self.environment)
+        else:  # it may have another message version, and no status command
+            self.wait_for(site.servers[0], probes.command, ["kv", "put", "ready", "1", "--config", file], self.environment)
 
     def _write_files(self) -> None:
         config, keyring = self._config, msgspec.json.encode(new_keyring()).decode()
@@ -71,7 +73,7 @@ class Cluster(Servers):
             multicast = config.multicast and replace(config.multicast, interface=host.address)
             host.call("write", self._file, replace(config, multicast=multicast).to_toml())
             if config.keys:
-                host.call("write", f"{config.name}/{config.keys}", keyring)
+                host.call("write", f"{self._directory}/{config.keys}", keyring)
 
     def place_leader(self) -> None:
         """See `Servers.place_leader`."""
@@ -97,7 +99,7 @@ class Cluster(Servers):
         return self._site.servers[0].probe(probes.metrics, self._file) or {}
 
 
-def _configure(site: Site, settings: Settings, durability: Durability) -> ClusterConfig:
+def _configure(site: Site, name: str, settings: Settings, durability: Durability) -> ClusterConfig:
     replicas = tuple(Member(host.address, host.free_port()) for host in site.servers)
     multicast: Multicast | None = None
     if settings.multicast and site.multicast is not None:
@@ -109,7 +111,7 @@ def _configure(site: Site, settings: Settings, durability: Durability) -> Cluste
         durability=durability,
         multicast=multicast,
         limits=Limits(max_datagram_bytes=LOOPBACK_DATAGRAM_BYTES) if site.is_loopback else Limits(),
-        name=f"bench-{token_hex(4)}",
+        name=name,
         keys="cluster.keys" if settings.keys or not site.is_private else "",
     )
 
