@@ -50,7 +50,7 @@ class HostsFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     servers: tuple[Entry, ...]
     clients: tuple[Entry, ...]
-    python: str = "python3"
+    python: Annotated[str, msgspec.Meta(min_length=1)] = "python3"
     """The interpreter that has Stretto, on every machine."""
     multicast: Group | None = None
 
