@@ -66,8 +66,9 @@ def test_calls_cross_the_links_with_the_leader_on_the_first_server(namespaces_al
         systems = {name: Cluster(site, CLUSTERS[name], "memory") for name in ("stretto", "multipaxos")}
         first, file = site.servers[0], systems["multipaxos"].target["file"]
         systems["multipaxos"].wait_for(first, probes.command, ["leader", "move", "1", "--config", file], {})
+        moved_in = first.probe(probes.metrics, file)["view"]
         ours, paxos = measure(site, systems, Load(1, "processes"), Schedule(rounds=1, warm_up_s=0, seconds=1), lambda _: None)
-        assert first.probe(probes.metrics, file)["view"] >= SERVERS
+        assert first.probe(probes.metrics, file)["view"] > moved_in
     assert ours["latency_us"]["p50"] > 2 * 3_000 * (1 - JITTER)
     assert paxos["latency_us"]["p50"] > 2 * (3_000 + 2_000) * (1 - JITTER)
     assert paxos["latency_ratio"]["of"] == "stretto"
@@ -77,7 +78,9 @@ def test_calls_cross_the_links_with_the_leader_on_the_first_server(namespaces_al
 
 @pytest.mark.processes
 def test_the_servers_see_reordering_unless_multicast_is_serialised(namespaces_allowed, temporary, capsys):
-    options = "--workers 2 --network plain,serialised --delay-ms 4 --systems speculative --calls get --pairs 1 --seconds 1 --json"
+    options = (
+        "--workers 2 --rate 150 --network plain,serialised --delay-ms 4 --systems speculative --calls get --pairs 1 --seconds 1 --json"
+    )
     assert run(["bench", *options.split()]) == 0
     plain, serialised = json.loads(capsys.readouterr().out)["rows"]
     assert plain["reordered_share"] > serialised["reordered_share"] == 0
