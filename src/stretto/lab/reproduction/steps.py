@@ -72,7 +72,7 @@ def _beside_simulation(chapter: Chapter, verdicts: Mapping[str, Verdict]) -> Cha
     rows = tuple(
         (measured.claim.number, verdicts[measured.claim.simulated].ours, measured.ours)
         for measured in chapter.verdicts
-        if measured.claim.simulated in verdicts
+        if measured.claim.simulated and measured.claim.simulated in verdicts
     )
     table = Table(f"{chapter.experiment.name}-beside", "Beside the simulation", ("paper", "simulated", "real processes"), rows)
     return replace(chapter, shown=[table, *chapter.shown]) if rows else chapter

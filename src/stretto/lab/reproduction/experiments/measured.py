@@ -85,7 +85,8 @@ def _relative(rows: Rows) -> Rows:
 def _crossing(rows: Rows) -> Finding:
     at = crossing(_relative(rows), "reorder", "speculative")
     ordered, disturbed = (rows.where(part="load", rate=share) for share in (0.0, _COST_SHARE))
-    reason = f"That share of the copies of multicasts is held back for {LATE_S * 1e3:g} ms."
+    reason = f"That share of the copies of multicasts is held back for {LATE_S * 1e3:g} ms. "
+    reason += "Shared cores shrink the lead over Paxos, so separate machines may cross later."
     if reconciliations := disturbed.median("speculative.reconciliations"):
         seconds = disturbed.median("speculative.calls") / max(1.0, disturbed.median("speculative.calls_s"))
         lost_s = seconds * (1 - disturbed.median(_SPEED_UP) / ordered.median(_SPEED_UP))
