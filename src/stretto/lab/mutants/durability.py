@@ -73,7 +73,7 @@ MUTANTS = (
         "stop-forgets-what-is-speculative",
         "The records that replace the log at an orderly stop include the uncommitted entries",
         _STATE,
-        "return chain(self.pieces(), uncommitted)",
+        "return chain(self.checkpoints.pieces(saves_memory=saves_memory), uncommitted)",
         "return [*self.pieces(), *self.records_after(self.committed)]",
         steady("terminate", durability="disk"),
     ),
