@@ -152,11 +152,13 @@ def produce(config):
     """Put jobs and publish events, directly at the replicas. Returns how many of each."""
     with stretto.connect(config) as cluster:
         end, count = time.monotonic() + SECONDS, 0
-        while time.monotonic() < end:
+        while (began := time.monotonic()) < end:
             cluster.call(Queues.put_job, "jobs", b"%d" % count)
             cluster.call(Desk.announce, "news", count, 1)
             count += 1
             time.sleep(0.25)
+            if (took_s := time.monotonic() - began) > LEASE_S / 5:  # no lease survives a long pause of the whole machine
+                print(f"calls that bypass the gateways took {took_s:.1f} s")
         return count
 
 
