@@ -94,23 +94,19 @@ def verify(directory: Path, as_json: bool) -> int:
 
 
 def read_directory(directory: Path) -> tuple[ReadableFiles, list[File]]:
-    """The current files. Damage counts only if a second reading finds it at the same byte.
-
-    A running replica may remove files meanwhile, or overtake the reader, which then sees frames after the zeros of a segment.
-    """
+    """The current files. If a running replica removes some while they are read, they are read again."""
     from stretto.runtime.datadir.files import ReadOnlyDirectory
     from stretto.storage.contents import read_contents
     from stretto.storage.files import Corrupt
 
     files = ReadOnlyDirectory(directory)
-    previous = None
     while True:
+        names = files.names()
         try:
             contents = read_contents(files)
-        except Corrupt as corrupt:
-            if previous == (found := (corrupt.file, corrupt.offset, set(files.names()))):
+        except Corrupt:
+            if set(files.names()) == set(names):
                 raise
-            previous = found
         else:
             break
     if not contents:

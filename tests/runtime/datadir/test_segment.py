@@ -12,11 +12,12 @@ from stretto.cli.log import read_directory
 from stretto.replication.messages import Query
 from stretto.runtime.datadir import segment
 from stretto.runtime.datadir.ballast import BALLAST
-from stretto.runtime.datadir.files import DirectoryFiles, ReadOnlyDirectory
+from stretto.runtime.datadir.file_view import WINDOW_BYTES
+from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.runtime.datadir.segment import PREALLOCATION_BYTES
 from stretto.storage.contents import read_contents, segment_name
 from stretto.storage.files import Corrupt
-from stretto.storage.format import FRAME_BYTES, Identity
+from stretto.storage.format import FRAME_BYTES, HEADER_BYTES, Identity, frames_of
 from stretto.storage.store import Store
 
 NAME, SECTOR = segment_name(1), 512
@@ -106,14 +107,24 @@ def test_segment_that_a_copy_replaces_is_rewritten_without_a_gap(log, monkeypatc
     assert (bursts_and_tear(log.path.read_bytes()), log.files.lost()) == ((3, False), [])
 
 
-def test_reader_that_the_replica_overtakes_reports_no_damage(log, monkeypatch):
-    before = log.path.read_bytes()
-    log.write(SECTOR)
-    after = log.path.read_bytes()
-    readings = [before[:SECTOR] + after[SECTOR:], after]
-    monkeypatch.setattr(ReadOnlyDirectory, "read", lambda *_: readings.pop(0))
-    _, [file] = read_directory(log.path.parent)
-    assert file.end == parsed(after).end
+def test_reader_that_the_replica_overtakes_catches_up(log, monkeypatch):
+    """The replica writes whenever the reader reaches the zeros from the segment's start, so starting over would never end."""
+    log.write(WINDOW_BYTES)
+    log.write()
+    passes = []
+
+    def overtaken(data, seed, offset=HEADER_BYTES):
+        yield from frames_of(data, seed, offset)
+        if offset == HEADER_BYTES:
+            passes.append(offset)
+            assert len(passes) == 1
+            log.write(100_000)  # more than the reader has buffered
+            log.write()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("stretto.storage.contents.frames_of", overtaken)
+        _, [file] = read_directory(log.path.parent)
+    assert (file.end, file.torn_bytes) == (parsed(log.path.read_bytes()).end, 0)
 
 
 @pytest.mark.parametrize("room", [0, 150])
