@@ -6,6 +6,7 @@ import weakref
 from functools import partial
 from itertools import permutations, product
 from random import Random
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -188,6 +189,19 @@ def test_quorum_of_the_previous_members_does_not_complete_a_call():
     one.client.follow(Membership(1, one.config.digest(), bytes(16), members, (1,) * 5, 0, 9, b""))
     outcomes, *_ = one.receive([(source, one.reply()) for source in range(4)])
     assert outcomes == ["[]"] * 3 + ["[b'result']"]
+
+
+@pytest.mark.parametrize(("reads", "step"), [(False, "resume"), (False, "_adopt"), (True, "resume"), (True, "adopt")])
+def test_interrupt_while_closing_gives_no_call_the_result_of_another(reads, step, monkeypatch):
+    """An asynchronous client keeps its node after a signal handler has raised."""
+    one, outcomes = OneCall(3, reads), []
+    with monkeypatch.context() as patch:
+        patch.setattr(AdaptiveClient if step == "_adopt" else query_client.QueryCalls, step, Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            one.client.call(b"interrupted", outcomes.append)
+    one.client.call_now(b"next", outcomes.append, None, 0, reads)
+    one.receive([(source, one.reply()) for source in range(3)])
+    assert outcomes == []
 
 
 def test_callback_may_make_the_next_call():

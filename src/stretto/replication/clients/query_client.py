@@ -258,17 +258,16 @@ class QueryCalls:
         rule = self._since_operation, IN_A_ROW, self._resumes_ns, 2 * self._query_timeout_ns
         return QueryState(self.life, self._number, *rule, self._set_timer, self.on_answered)
 
-    def resume(self, since_operation: int, completed: int, last_results: Sequence[bytes] | None) -> None:
-        """Continue after the queries that the normal case has completed since `state`."""
+    def resume(self, since_operation: int, sent: int, completed: int, last_results: Sequence[bytes] | None) -> None:
+        """Continue after the queries that the normal case has sent since `state`."""
         self._since_operation = since_operation
+        self._number += sent
         if last_results is not None:
-            self._number += completed
             self.completed += completed
             self._failures, self._result_bytes = 0, len(last_results[0])
 
     def adopt(self, query: Query, call: Call, replies: dict[Address, QueryReply], replied_ns: int) -> None:
         """Record the outstanding query of the normal case, which has set the timer. Its last reply came at `replied_ns`."""
-        self._number = query.number
         self._sent[query.number] = sent = SentQuery(query, [call], call.begun_ns, call.begun_ns + self._query_timeout_ns)
         for source, reply in replies.items():
             self.on_reply(source, reply)
