@@ -31,6 +31,8 @@ _NO_PROGRAM = ("AttributeError", "NameError", "TypeError", "UnboundLocalError")
 _SCENARIOS = PACKAGE.parents[1] / "tests" / "scenarios"
 _PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q", "-rN", "--thorough", "--exitfirst")
 """Without the summary, whose lines pytest cuts to the terminal's width except in CI, the output ends with the errors."""
+_NORMAL_CASE = "stretto.replication.normal_case"
+"""Only this module's mutants need the C extensions. The others run without, since a compiled copy of their rule could hide them."""
 _TEST_FAILED = 1
 """The exit status of pytest if a test has failed; others say that there is none, or that it could not be read."""
 _GRACE_SECONDS = 30.0
@@ -95,7 +97,7 @@ async def hunt(mutant: Mutant, seconds: float | None = None) -> Finding:
         beginning = Path(directory, "beginning.json")
         if mutant.hunter.beginning is not None:
             beginning.write_bytes(msgspec.json.encode(mutant.hunter.beginning.played()))
-        status, output, errors = await _run(mutant.hunter.words(seconds, beginning), Path(directory), seconds + _GRACE_SECONDS)
+        status, output, errors = await _run(mutant, mutant.hunter.words(seconds, beginning), Path(directory), seconds + _GRACE_SECONDS)
         finding = partial(Finding, mutant.name, mutant.rule, str(mutant.hunter), seconds=round(monotonic() - began, 1))
         try:
             report: dict[str, Any] = msgspec.json.decode(output)
@@ -109,7 +111,7 @@ async def hunt(mutant: Mutant, seconds: float | None = None) -> Finding:
         kind, description, again = shown
         if any(error in description for error in _NO_PROGRAM):
             return finding(False, effort, kind="the mutant is no program", description=f"{kind}: {description}")
-        status, _, _ = await _run(again, PACKAGE.parent, seconds + _GRACE_SECONDS)
+        status, _, _ = await _run(mutant, again, PACKAGE.parent, seconds + _GRACE_SECONDS)
         if status == 0:
             return finding(True, effort, kind=kind, description=description)
         return finding(False, effort, kind="found without the mutant too", description=f"{kind}: {description}")
@@ -121,7 +123,7 @@ async def _play(mutant: Mutant, seconds: float) -> Finding:
     words = [PYTEST, *_PYTEST_OPTIONS, *(f"{_SCENARIOS}/{test}" for test in mutant.hunter.options)]
     with TemporaryDirectory(prefix="stretto-mutant-") as directory:
         plant(mutant, Path(directory))
-        status, output, _ = await _run(words, Path(directory), seconds, STRETTO_PURE="1")  # a compiled path would hide the mutant
+        status, output, _ = await _run(mutant, words, Path(directory), seconds)
         finding = partial(Finding, mutant.name, mutant.rule, str(mutant.hunter), effort={}, seconds=round(monotonic() - began, 1))
         printed = " ".join(output.decode(errors="replace").split())
         text = printed[-500:]
@@ -131,7 +133,7 @@ async def _play(mutant: Mutant, seconds: float) -> Finding:
             return finding(found=False, kind="the hunter failed", description=text)
         if any(error in printed for error in _NO_PROGRAM):
             return finding(found=False, kind="the mutant is no program", description=text)
-    status, _, _ = await _run(words, PACKAGE.parent, seconds, STRETTO_PURE="1")
+    status, _, _ = await _run(mutant, words, PACKAGE.parent, seconds)
     return finding(found=status == 0, kind="the scenario fails" if status == 0 else "found without the mutant too", description=text)
 
 
@@ -149,13 +151,13 @@ def _shown(report: dict[str, Any], directory: Path) -> tuple[str, str, list[str]
     return None
 
 
-async def _run(words: Sequence[str], package: Path, limit: float, **variables: str) -> tuple[int | None, bytes, str]:
+async def _run(mutant: Mutant, words: Sequence[str], package: Path, limit: float) -> tuple[int | None, bytes, str]:
     """Run a module, with the package in this directory. Returns its exit status (None if killed at `limit` seconds) and its output."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
         *words,
-        env=os.environ | variables | {"PYTHONPATH": str(package)},
+        env=os.environ | {"PYTHONPATH": str(package), "STRETTO_PURE": "" if mutant.module == _NORMAL_CASE else "1"},
         cwd=package,
         stdout=PIPE,
         stderr=PIPE,
