@@ -44,6 +44,7 @@ def took_one_round_trip(monkeypatch):
 
     monkeypatch.setattr(AdaptiveClient, "on_message", record_reply)
     monkeypatch.setattr(AdaptiveClient, "finish", record_verdict)
+    monkeypatch.setattr("stretto.protocols.adaptive.client.open_lone_calls", None)  # the compiled path does not call `finish`
     return verdicts
 
 
