@@ -128,16 +128,21 @@ def test_only_writes_that_return_within_the_window_count(monkeypatch):
     assert (window.latencies, window.outside) == ([3], [1, 9])
 
 
-def test_an_open_loop_counts_the_wait_for_a_slow_call(monkeypatch):
-    """Calls are due every 10 s. The first takes 25 s, and the others 1 s."""
+@pytest.mark.parametrize(
+    ("begin", "durations", "latencies"),
+    [(0, (25, 1, 1, 1), [25, 16, 7, 1]), (0, (1, 100), [1, 100]), (15, (25, 1, 1, 1), [16, 7, 1])],
+    ids=["within the window", "beyond its end", "from the warm-up"],
+)
+def test_an_open_loop_counts_the_wait_for_a_slow_call(monkeypatch, begin, durations, latencies):
+    """Calls are due every 10 s."""
     elapsed = []
     monkeypatch.setattr(writer, "monotonic", lambda: sum(elapsed))
     monkeypatch.setattr(writer, "sleep", elapsed.append)
-    window = writer.OpenWindow("put", iter(()), 0, 45, lambda: 10)
-    for called, takes in zip(window.starts(), (25, 1, 1, 1), strict=True):
+    window = writer.OpenWindow("put", iter(()), begin, 45, lambda: 10)
+    for called, takes in zip(window.starts(), durations, strict=True):
         elapsed.append(takes)
         window.record(called)
-    assert window.latencies == [25, 16, 7, 1]
+    assert window.latencies == latencies
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ class Window:
         self.begin = begin
         self.end = end
         self.latencies: list[float] = []
-        self.outside: list[float] = []  # the latencies of calls that returned before or after the window
+        self.outside: list[float] = []  # the latencies of calls that do not count
 
     def starts(self) -> Iterator[float]:
         """Yield whenever a caller should make a call, with the time from which its latency counts. A late process still makes one."""
@@ -92,16 +92,23 @@ class OpenWindow(Window):
     def __init__(self, call: str, arguments: Iterator[tuple[bytes, ...]], begin: float, end: float, gap: Callable[[], float]) -> None:
         super().__init__(call, arguments, begin, end)
         self._gap = gap
+        self._is_warm = False
 
     def starts(self) -> Iterator[float]:
         """Latency includes the wait for the worker's previous call, but not the inaccuracy of its own timer."""
         due = monotonic()
         while (due := due + self._gap()) < self.end and (now := monotonic()) < self.end:
+            self._is_warm = max(due, now) >= self.begin
             if due > now:
                 sleep(due - now)
                 yield monotonic()
             else:
                 yield due
+
+    def record(self, called: float) -> None:
+        """A call counts if it began within the window. Otherwise a pause that outlasts the window would leave no trace."""
+        latencies = self.latencies if self._is_warm else self.outside
+        latencies.append(monotonic() - called)
 
 
 # Blocking clients. Each has `put(key, value)` and `get(key)`.
