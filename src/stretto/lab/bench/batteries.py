@@ -12,6 +12,7 @@ from stretto.catalog import protocol
 from stretto.client.async_cluster import AsyncCluster
 from stretto.core.config import ClusterConfig, Durability
 from stretto.lab.bench.errands import PUT, SEQUENCES, CallSequence
+from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster
 from stretto.lab.bench.report import Figures
 from stretto.runtime.admin.metrics import fetch_metrics
@@ -60,6 +61,7 @@ def measure_batteries(
 
     with own_cluster(config, progress), asyncio.Runner(loop_factory=DatagramLoop) as runner:
         ours, puts = runner.run(run())
+        requests = count_requests(config)
     return {
         "workload": workload,
         "protocol": protocol_name,
@@ -72,6 +74,7 @@ def measure_batteries(
         "replica_cpu_us_per_op": ours.cpu_us_per_op(members),
         "put_cpu_us": puts.cpu_us_per_op(members),
         "puts_s": puts.sequences / puts.took_s,
+        "fast_path_share": share_of(requests),
         "ratio": ours.cpu_us_per_op(members) / puts.cpu_us_per_op(members),
     }
 

@@ -44,6 +44,7 @@ FIGURES = {
     "p99_call_in_recovery_ms": 1,
     "longest_call_in_recovery_ms": 1,
     "view_changes": 0,
+    "fast_path_share": 2,
 }
 """The figures to display, with their number of decimals."""
 
@@ -113,7 +114,7 @@ def measure_state(items: int, value_bytes: int, plan: Plan, config: ClusterConfi
         recovery = figures_of(harmed, config, measure(harmed, config, cluster, progress))
     kill = recovery["kill"]
     return {
-        **{name: quiet[name] for name in ("protocol", "replicas", "durability", "sessions", "rate_ops_s", "seconds")},
+        **{name: quiet[name] for name in ("protocol", "replicas", "durability", "sessions", "rate_ops_s", "seconds", "fast_path_share")},
         "items": items,
         "value_bytes": value_bytes,
         "data_mb": items * (len(key_of(0)) + value_bytes) / 1e6,

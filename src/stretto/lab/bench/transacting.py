@@ -14,6 +14,7 @@ from stretto.catalog import protocol
 from stretto.client.async_cluster import AsyncCluster
 from stretto.core.config import ClusterConfig, Durability
 from stretto.core.errors import StrettoError
+from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster
 from stretto.lab.bench.mixes import MIXES, Zipf
 from stretto.lab.bench.report import Figures, latencies
@@ -61,7 +62,10 @@ def measure_transactions(
                 for index, exponent in enumerate(exponents):
                     progress(f"{workload}, Zipf {exponent:g}", index / len(exponents))
                     load = _Load(store, workload, Zipf(records, exponent), seed)
-                    found.append({"workload": workload, "zipf": exponent} | await load.run(sessions, seconds, warm_up_s))
+                    before = await asyncio.to_thread(count_requests, *configs.values())
+                    figures = await load.run(sessions, seconds, warm_up_s)
+                    after = await asyncio.to_thread(count_requests, *configs.values())
+                    found.append({"workload": workload, "zipf": exponent, **figures, "fast_path_share": share_of(after - before)})
                 return found
 
         conditions = {"protocol": protocol_name, "groups": groups, "replicas": members, "sessions": sessions, "records": records}

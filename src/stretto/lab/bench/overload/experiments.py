@@ -15,6 +15,7 @@ from stretto.catalog import check, protocol
 from stretto.core.config import ClusterConfig, Durability, Limits, Timeouts
 from stretto.lab.bench import simulated_overload
 from stretto.lab.bench.clients import LoadFailure
+from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
 from stretto.lab.bench.overload.calls import Call, longest_stall_s, outcomes, recovery_s, reply_times, steady_state, throughput
 from stretto.lab.bench.overload.clients import ApiClient, Client, RedisClient
@@ -63,6 +64,8 @@ class _Trial:
 
     def __init__(self, settings: Settings, config: ClusterConfig, generators: Generators) -> None:
         self.generators = generators
+        self.fast_path_share: float | None = None
+        """That of the last `offer`."""
         self._settings = settings
         self._config = config
 
@@ -81,7 +84,10 @@ class _Trial:
             raise LoadFailure("cannot measure the capacity: the new cluster completed no call")
         phases = [Phase(seconds, multiple * capacity / _GENERATORS) for seconds, multiple in loads]
         shares = [partial(open_loop, phases=phases, seed=f"{self._settings.seed}/{index}") for index in range(_GENERATORS)]
-        return capacity, list(chain(*self.generators.run("offering load", sum(phase.seconds for phase in phases), *shares)))
+        before = count_requests(self._config)
+        calls = list(chain(*self.generators.run("offering load", sum(phase.seconds for phase in phases), *shares)))
+        self.fast_path_share = share_of(count_requests(self._config) - before)
+        return capacity, calls
 
     def views(self) -> dict[str, int | None]:
         """The changes of leader, and the last view, which also counts reconciliations and failed attempts. None if no replica replies."""
@@ -116,6 +122,7 @@ def steady_load(settings: Settings, progress: Progress, system: str, load: float
             "capacity_before_ops_s": before,
             "capacity_after_ops_s": after,
             **rates,
+            "fast_path_share": trial.fast_path_share,
             "longest_stall_s": longest_stall_s(calls, settings.seconds),
             "calls": outcomes(calls),
             **trial.views(),

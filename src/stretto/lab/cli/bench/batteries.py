@@ -29,6 +29,8 @@ def _show(found: dict[str, Any]) -> None:
     what = {"locks": "acquired and released", "queues": "put, taken and finished"}[found["workload"]]
     cost = f"{found['replica_cpu_us_per_op']:.1f} us a call at a replica, {found['put_cpu_us']:.1f} us a put of the key-value store"
     facts = [("throughput", f"{found['errands_s']:,.0f} {what} a second"), ("processor time", f"{cost}: {found['ratio']:.2f} times")]
+    if found["fast_path_share"] is not None:
+        facts.append(("fast path", f"{found['fast_path_share']:.0%} of all requests took one round trip"))
     title = f"{found['protocol']}, {found['replicas']} replicas, durability {found['durability']}: {found['sessions']} sessions"
     print_facts(facts, title)
 

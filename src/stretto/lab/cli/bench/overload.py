@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from stretto.cli.output import Fact, Progress, print_facts, print_table
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.lab.cli.bench.measurement import Measurement, Options, count, number, prefixed
+from stretto.lab.cli.bench.measurement import Measurement, Options, count, number, percent, prefixed
 
 if TYPE_CHECKING:
     from stretto.lab.bench.overload.experiments import Settings
@@ -89,6 +89,7 @@ def _show(found: dict[str, Any]) -> None:
             "load": f"{point['load']:g}x",
             "offered": f"{point['offered']:.2f}x",
             "goodput": f"{point['goodput']:.0%}",
+            "fast path": percent(point.get("fast_path_share")),
             "longest stall s": number(point["longest_stall_s"], 2),
             "view changes": point["view_changes"],
         }

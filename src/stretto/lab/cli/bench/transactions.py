@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.cli.output import Progress, print_table
-from stretto.lab.cli.bench.measurement import OF_CLUSTER, Measurement, Options
+from stretto.lab.cli.bench.measurement import OF_CLUSTER, Measurement, Options, percent
 
 WORKLOADS = ("retwis", *(f"ycsb-{letter}" for letter in "abcdef"), "tpcb")
 """The names in `stretto.lab.bench.mixes.MIXES`."""
@@ -40,6 +40,7 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
     times = {f"{name}_ms": None if (us := figures["latency_us"][name]) is None else f"{us / 1e3:,.1f}" for name in ("p50", "p99")}
     failures = ", ".join(f"{count:,} {name}" for name, count in figures["failures"].items())
     shown = {"transactions/s": f"{figures['throughput_tx_s']:,.0f}", "aborts": f"{figures['abort_rate']:.1%}"}
+    shown["fast path"] = percent(figures["fast_path_share"])
     return {name: figures[name] for name in ("workload", "protocol", "groups", "zipf")} | shown | times | {"failures": failures or None}
 
 
