@@ -208,3 +208,19 @@ def test_two_followers_without_room_do_not_count_on_each_other():
     cluster.deliver(GetIncarnations)
     assert cluster.deliver(IncarnationsReply) >= 6
     assert not cluster.who_reported("drops its state")
+
+
+def test_cluster_heals_if_a_member_restarts_while_a_follower_waits_for_memory():
+    """The restarted one must not take the waiting one's old checkpoint, beside which it would have no room for the leader's."""
+    cluster = Cluster()
+    cluster.write()
+    cluster.signal(1)
+    cluster.leave_behind(1)
+    cluster.crash(2)
+    for _ in range(12):
+        cluster.wait(INTERVAL_NS)
+        for index in {1, 2} - cluster.nodes.keys():
+            cluster.restart(index)
+            cluster.limit(index)
+    assert cluster.who_reported("drops its state") == {1}
+    assert all(replica.state.snapshot() == cluster.replicas[0].state.snapshot() for replica in cluster.replicas)

@@ -52,7 +52,7 @@ class StateDrop(Part):
         group = self.group
         if message.nonce != self._nonce or message.first != group.first or len(message.incarnations) != group.n:
             return group.ignore("answer to an earlier question")
-        if message.in_service and not message.may_drop_state:
+        if message.in_service and not (message.may_drop_state and group.in_service):  # a recovering replica is lost already
             self._serving[source] = message.incarnations[source]
         if group.has_majority(self._serving):
             self.cancel()

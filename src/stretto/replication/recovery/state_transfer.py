@@ -515,6 +515,8 @@ class StateTransfer(Part):
         is_replaced = message.first <= log.start or (not message.uncommitted and self.prefers_checkpoint(source, message.first))
         if not 0 < message.first <= last:
             self.group.ignore("asks for entries that are not committed here")
+        elif is_replaced and last < message.last and self.current is not None and self.memory.is_scarce:
+            self.group.ignore("asks for a checkpoint while we catch up")  # it would need a second one, and have no room for that
         elif is_replaced or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
             self.on_fetch_checkpoint(source, FetchCheckpoint(message.first, b"", b"", _FIRST_CHUNK_BYTES))
         else:
