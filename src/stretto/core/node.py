@@ -385,7 +385,7 @@ class Client(Node, Protocol):
         `reads`: the operation probably changes nothing. Then it is answered without a log entry, if that can be done; if it does
         change something, it costs a round trip more. This makes no other difference.
         `order`: calls with the same number, except 0, take effect in the order in which they were made, though they do not wait for each
-        other's ends. If a request with one of them times out, those that wait behind it fail as not sent; make no more with that number.
+        other's ends. If one of them times out, those that wait behind it fail as not sent; make no more with that number.
         `timeout_ns`: after this time without a reply, the call ends with an error; None for the configuration's `request_timeout_ms`.
         `done` may be called before this returns (if the operation is too large), and may itself call `call`.
 

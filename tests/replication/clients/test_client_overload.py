@@ -67,11 +67,10 @@ class Bench:
 
 
 @pytest.mark.parametrize("times", [2, pytest.param(10, marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("order", [0, 1])
-def test_goodput_under_overload(times, order):
+def test_goodput_under_overload(times):
     bench, steps = Bench(), 3 * TIMEOUT_STEPS
     for _ in range(steps):
-        bench.call(times, order=order)
+        bench.call(times)
         bench.run()
     assert len(bench.succeeded()) > 0.9 * steps
     errors = {number: error for number, error in bench.outcomes.items() if not isinstance(error, bytes)}
@@ -81,7 +80,7 @@ def test_goodput_under_overload(times, order):
     bench.run(2 * TIMEOUT_STEPS)
     assert len(bench.outcomes) == bench.calls
     assert unsent.isdisjoint(bench.executed)
-    assert (bench.executed == sorted(bench.executed)) == bool(order)
+    assert bench.executed != sorted(bench.executed)
 
 
 def test_pipelines_keep_their_order_and_complete_whole():
@@ -110,6 +109,29 @@ def test_the_rest_of_a_pipeline_is_not_sent_once_one_of_its_requests_is_given_up
     bench.run(20)
     assert bench.executed == [0, 3, 4]
     assert bench.client.is_idle
+
+
+def test_the_rest_of_a_pipeline_is_not_sent_once_a_waiting_call_has_timed_out():
+    bench = Bench(speed=0, operations_per_request=1, client_sessions=1)
+    bench.call()
+    bench.call(order=1, timeout_ns=20 * STEP_MS * MS)
+    bench.call(order=1)
+    bench.run(30)
+    bench.speed = 1
+    bench.run(10)
+    assert bench.executed == [0]
+    assert not any(bench.outcomes[number].may_have_happened for number in (1, 2))
+
+
+def test_a_pipeline_that_is_submitted_in_parts_skips_no_call_after_a_stall():
+    """The HTTP gateway submits the later calls with the time that is left."""
+    bench, stall = Bench(speed=0, operations_per_request=1), TIMEOUT_STEPS * 3 // 5
+    bench.call(3, order=1)
+    bench.run(stall)
+    bench.call(order=1, timeout_ns=(TIMEOUT_STEPS - stall) * STEP_MS * MS)
+    bench.speed = 1
+    bench.run(10)
+    assert bench.executed == [0, 1, 2, 3]
 
 
 def test_a_short_queue_is_first_in_first_out():

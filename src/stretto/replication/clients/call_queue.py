@@ -37,7 +37,6 @@ class CallQueue:
         self._calls: deque[Call] = deque()  # those without an order, and the first of each order in `_queued`
         self._queued: dict[int, deque[Call]] = {}  # by order, the calls behind that first one
         self._started: dict[int, deque[Call]] = {}  # by order, the calls behind one that has left
-        self._shed: deque[Call] = deque()  # these never leave, and wait only for their deadlines
         self._lifo_until_ns = 0
         self._baseline = 0  # the open calls, queued or outstanding, when the oldest was last seen young
 
@@ -45,7 +44,7 @@ class CallQueue:
         return chain.from_iterable(self._queues())
 
     def _queues(self) -> list[deque[Call]]:
-        return [self._shed, *self._started.values(), self._calls, *self._queued.values()]
+        return [*self._started.values(), self._calls, *self._queued.values()]
 
     def add(self, call: Call) -> None:
         """Queue a new call."""
@@ -87,7 +86,7 @@ class CallQueue:
 
         A call stays while a call of its order is `outstanding`, or while it is younger than `min_age_ns`.
         """
-        if not (min_age_ns or self._queued or self._started or self._shed):  # two shortcuts for the usual cases
+        if not (min_age_ns or self._queued or self._started):  # two shortcuts for the usual cases
             if self.count == 1:
                 call, self.count = self._calls.pop(), 0
                 return [] if call.is_cancelled is not None and call.is_cancelled() else [call]
@@ -97,20 +96,18 @@ class CallQueue:
                 return calls
         while True:
             batch = self._batching.new_batch(now_ns - min_age_ns)
-            calls = self._take_started(batch, outstanding, now_ns) if self._started else []
+            calls = self._take_started(batch, outstanding) if self._started else []
             calls += self._take_newest(batch) if self._choose_lifo(outstanding, now_ns) else self._take_oldest(batch)
             self.count -= len(calls)
             if (wanted := without_cancelled(calls)) or not calls:
                 return wanted
 
-    def _take_started(self, batch: Batch, outstanding: Iterable[SentRequest], now_ns: int) -> list[Call]:
+    def _take_started(self, batch: Batch, outstanding: Iterable[SentRequest]) -> list[Call]:
         """Continue the orders whose last request has ended, round robin."""
         busy = {call.order for sent in outstanding for call in sent.calls}
         taken: list[Call] = []
         for order in [order for order in self._started if order not in busy]:
             calls = self._started[order]
-            while calls and _is_expiring(calls[0], now_ns) and not _is_old(calls[-1], now_ns):
-                self._shed.append(calls.popleft())  # the newer calls cannot overtake it, and would leave as late
             if not calls:
                 del self._started[order]
             elif more := batch.fill_from(calls):
@@ -158,9 +155,9 @@ class CallQueue:
         self.count -= len(expired)
         return expired
 
-    def take_successors(self, sent: Iterable[Call]) -> list[Call]:
-        """Remove and return the calls that must take effect after these, which have left."""
-        taken = [successor for call in sent for successor in self._started.pop(call.order, ())]
+    def take_successors(self, call: Call) -> Sequence[Call]:
+        """Remove and return the calls that must take effect after this one, which has left or expired."""
+        taken = self._started.pop(call.order, ())
         self.count -= len(taken)
         return taken
 
@@ -181,8 +178,3 @@ class CallQueue:
 def _is_old(call: Call, now_ns: int) -> bool:
     """Whether the call has used a quarter of its timeout."""
     return 4 * (now_ns - call.begun_ns) > call.timeout_ns
-
-
-def _is_expiring(call: Call, now_ns: int) -> bool:
-    """Whether the call has less than half of its timeout left."""
-    return 2 * (call.deadline_ns - now_ns) < call.timeout_ns

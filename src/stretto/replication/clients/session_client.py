@@ -504,7 +504,7 @@ class SessionClient(ABC):
     def _end_late_calls(self) -> None:
         """End the calls whose deadline has passed. Give up a request once all its calls have ended.
 
-        Such a request may still arrive at any time. So the later calls of its pipelines end too, or they could take effect before it.
+        The waiting calls of their pipelines end too. Those could otherwise take effect before an earlier call, or without it.
         """
         now_ns = self.port.now_ns
         is_answered = any(sent.answered for sent in self._sent.values()) or (self._clock.answering > 0 and not self._clock.is_known)
@@ -519,12 +519,12 @@ class SessionClient(ABC):
             if goes_on or (key < 0 and self._waiting.count):
                 continue
             del self._sent[key]
-            late += [(call, sent.answered, False, "") for call in self._waiting.take_successors(sent.calls)]
             self._batching.note_timeout(sent)
             if key < 0:
                 self._opening -= 1
             elif not sent.other_cluster:  # else a new session shows the cluster tag, even if no majority can tell us
                 self._idle.append((key, sent.request.number))
+        late += [(later, answered, False, "") for call, answered, _, _ in late for later in self._waiting.take_successors(call)]
         for call, answered, may_have_happened, hint in late:
             self._waiting.note_timeout(call)
             self._end(call, self._timeout_error(call, answered, may_have_happened, hint + self._clock.objection))
