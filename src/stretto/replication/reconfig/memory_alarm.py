@@ -58,7 +58,7 @@ class MemoryAlarm(Part):
     def _limit_readers(self) -> None:
         """Readers of checkpoints keep replaced values and entries alive. Make them start over if that has used up the spare memory."""
         state, checkpoints, memory = self.state, self.state.checkpoints, self.memory
-        if state.is_large and checkpoints.readers:
+        if state.is_large and (checkpoints.readers or checkpoints.kept_after):
             if memory.spare_bytes >= 0 or state.churn_bytes - self._unread_churn_bytes <= memory.retention_bytes:
                 return
             self.port.report("gives up a checkpoint for lack of memory")

@@ -611,6 +611,9 @@ class StateTransfer(Part):
                 del self._asked_at_ns[replica]
                 self.given.pop(replica, None)
                 self.state.checkpoints.release(replica)
+            elif self.port.now_ns - asked_ns > 2 * _MAX_TIMEOUT * self._retransmit_ns and replica in self.state.checkpoints.readers:
+                self.state.checkpoints.release(replica)  # it is loading: it needs the entries, but not the values that they replace
+                kept_after[replica] = position
 
     def _max_silence_ns(self, receiver: Address) -> int:
         upload = self.given.get(receiver)
