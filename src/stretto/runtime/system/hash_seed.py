@@ -9,7 +9,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from contextlib import suppress
 from hashlib import blake2b
+from pathlib import Path
 
 from stretto.runtime.system.sighup import REOPEN_SIGNALS
 
@@ -23,7 +25,7 @@ def seed_of(cluster_name: str) -> int:
 
 
 def adopt_hash_seed(cluster_name: str) -> None:
-    """Execute this program again with the cluster's seed, since Python reads it only at its start. The process ID stays.
+    """Execute this program again with the cluster's seed, since Python reads it only at its start. The process keeps its ID and name.
 
     Returns if `PYTHONHASHSEED` is set already, or if Python ignores it because of `-E` or `-I`.
     """
@@ -32,4 +34,8 @@ def adopt_hash_seed(cluster_name: str) -> None:
     for number in REOPEN_SIGNALS:
         if callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_IGN)  # execve(2) keeps this, and would reset a handler to the default, which kills
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": str(seed_of(cluster_name))})
+    environment = os.environ | {"PYTHONHASHSEED": str(seed_of(cluster_name))}
+    with suppress(OSError):  # Linux names a process after the file that it executes, and operators find replicas by that name
+        if Path("/proc/self/comm").read_bytes().strip() == os.fsencode(Path(sys.argv[0]).name):
+            os.execve(sys.argv[0], sys.argv, environment)
+    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
