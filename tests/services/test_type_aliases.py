@@ -61,3 +61,12 @@ def test_recursive_alias_is_refused():
     exec("type Tree = int | Branches\ntype Branches = list[Tree]", names)
     with pytest.raises(TypeError, match="the alias Tree refers to itself"):
         store_of(names["Tree"])
+
+
+@pytest.mark.parametrize(
+    ("declared", "text"), [(Alias("Age", int), "must be Age, not str"), (list[Alias("Age", int)], "cannot be stored as list[Age]:")]
+)
+def test_refusal_names_the_alias_since_a_logged_call_may_have_used_its_text(declared, text):
+    with pytest.raises(TypeError) as caught:
+        store_of(declared)().values[1] = "old"
+    assert text in str(caught.value)

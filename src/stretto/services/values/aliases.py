@@ -11,6 +11,11 @@ def is_alias(declared: Any) -> bool:
     return type(get_origin(declared) or declared).__name__ == "TypeAliasType"
 
 
+def has_alias(declared: Any) -> bool:
+    """Whether an annotation is an alias, or has one among its arguments."""
+    return is_alias(declared) or any(map(has_alias, get_args(declared)))
+
+
 def resolve_alias(declared: Any) -> Any:
     """The type that an alias names, which may hold further aliases. Raises TypeError if the alias is recursive."""
     alias = get_origin(declared) or declared

@@ -21,6 +21,7 @@ from msgspec import inspect
 from stretto.core.state_machine import encode
 from stretto.services.interruption import keep_whole
 from stretto.services.undo_log import Container
+from stretto.services.values.aliases import has_alias
 from stretto.services.values.encoding import decoder
 from stretto.services.values.models import adapt, expand, is_model
 
@@ -76,10 +77,11 @@ class ValueType:
     Raises TypeError, with a text that begins with `where`, if the type is not immutable or, with `key`, not ordered.
     """
 
-    __slots__ = ("_example", "_ordered", "_role", "_where", "declared", "decode", "exact")
+    __slots__ = ("_example", "_name", "_ordered", "_role", "_where", "declared", "decode", "exact")
 
     def __init__(self, declared: Any, where: str, role: str, *, key: bool = False) -> None:
         self.exact: type = declared if declared in _EXACT else _NeverExact  # stored logs rely on an alias of float refusing NaN
+        self._name = type_name(declared if has_alias(declared) else adapt(declared))  # a logged call may have used an error's text
         self.declared = declared = adapt(declared)
         self._where = where
         self._role = role
@@ -96,7 +98,7 @@ class ValueType:
 
     def _check_immutable(self) -> None:
         if is_mutable_type(self.declared, self._where):
-            raise TypeError(f"{self._where}: {type_name(self.declared)} can change in place, which this container cannot undo")
+            raise TypeError(f"{self._where}: {self._name} can change in place, which this container cannot undo")
 
     def accept(self, value: Any) -> Any:
         """Return the value as it is kept. Raises TypeError if it is not of the declared type."""
@@ -111,7 +113,7 @@ class ValueType:
             pass
         except (TypeError, ValueError, OverflowError) as error:
             reason = f" ({error})"
-        raise TypeError(f"{self._where}: {self._role} must be {type_name(self.declared)}, not {type(value).__name__}{reason}")
+        raise TypeError(f"{self._where}: {self._role} must be {self._name}, not {type(value).__name__}{reason}")
 
     def check_bound(self, bound: Any) -> None:
         """Raise TypeError unless `bound` is comparable with all keys of this type. It need not be a valid key itself.
@@ -122,7 +124,7 @@ class ValueType:
         kind = (tuple, *map(type, bound)) if type(bound) is tuple else type(bound)
         if kind not in self._ordered:
             if not _is_comparable(bound, self._example):
-                raise TypeError(f"{self._where}: {bound!r} cannot be compared with keys, which are {type_name(self.declared)}")
+                raise TypeError(f"{self._where}: {bound!r} cannot be compared with keys, which are {self._name}")
             if kind in _PLAIN or (type(bound) is tuple and len(bound) <= _MAX_PARTS and _PLAIN.issuperset(map(type, bound))):
                 self._ordered.add(kind)
 

@@ -14,7 +14,7 @@ from msgspec import Raw, inspect
 
 from stretto.core.state_machine import encode
 from stretto.services.deep_stack import on_own_stack
-from stretto.services.values.declared import ValueType, has_dicts, has_dynamic_parts, has_other_keys, parts_of, type_name
+from stretto.services.values.declared import ValueType, has_dicts, has_dynamic_parts, has_other_keys, parts_of
 from stretto.services.values.encoding import encode_value
 from stretto.services.values.models import is_model
 from stretto.services.values.ordered import encode_ordered, encode_prepared
@@ -55,7 +55,7 @@ class MutableType(ValueType):
             _check_same(value, decoded, "$")
             canonical = self._encode(decoded)  # a field of type float may have held an int
         except (TypeError, ValueError, ArithmeticError) as error:
-            raise TypeError(f"{self._where}: {self._role} cannot be stored as {type_name(self.declared)}: {error}") from None
+            raise TypeError(f"{self._where}: {self._role} cannot be stored as {self._name}: {error}") from None
         return None if Raw(canonical) == stored else Raw(canonical)
 
     def restored(self, value: Any) -> Raw:
