@@ -7,7 +7,8 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from decimal import Decimal
+from decimal import Context, Decimal
+from functools import cached_property
 from typing import Any, ClassVar
 
 import pytest
@@ -193,3 +194,30 @@ def test_async_client_of_an_embedded_cluster_is_inspected_and_other_clients_are_
     with pytest.warns(UserWarning, match="of type Guest"):
         asyncio.run(send())
     ServiceCodec(Shop).encode("send", [Guest()])
+
+
+def test_using_a_constant_is_no_change():
+    @dataclass(frozen=True)
+    class Tax:
+        percent: int
+        exempt: list[str]
+
+        @cached_property
+        def factor(self):
+            return 100 + self.percent
+
+    class Till(Service):
+        tax, rounding = Tax(20, []), Context(prec=3)
+
+        @operation
+        def net(self, gross: int) -> Decimal:
+            return self.rounding.divide(100 * gross, self.tax.factor)
+
+        @operation
+        def exempt(self) -> None:
+            self.tax.exempt.append("tea")
+
+    till = local(Till)
+    assert till.net(10) == Decimal("8.33")
+    with pytest.warns(UserWarning, match=r"Till\.tax"):
+        till.exempt()

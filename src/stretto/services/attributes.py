@@ -6,8 +6,9 @@ Values are classified by `type`, since `isinstance` would evaluate a lazy proxy.
 from __future__ import annotations
 
 import dataclasses
+import decimal
 import pickle
-from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
+from collections.abc import Callable, Iterator, MutableMapping, MutableSequence, MutableSet
 from io import IOBase
 from random import Random
 from types import ModuleType, SimpleNamespace
@@ -62,6 +63,8 @@ def fingerprint(value: Any) -> bytes | None:
 def is_data(value: Any) -> bool:
     """Whether a value may hold a service's data: it is no code, no object of Stretto and no proxy, which pickling would evaluate."""
     kind = type(value)
+    if kind is decimal.Context:  # rounding sets its flags
+        return False
     if _is_reference(value) or issubclass(kind, ModuleType) or str(kind.__module__).startswith("stretto."):
         return False
     return not any("__class__" in vars(base) for base in kind.__mro__[:-1])
@@ -77,10 +80,29 @@ class _BoundedBuffer(bytearray):
 class _DataPickler(pickle.Pickler):
     """Writes an empty text in place of everything that is no data."""
 
+    def __init__(self, buffer: _BoundedBuffer) -> None:
+        super().__init__(buffer)
+        self._reducers: dict[type, Callable[[Any], Any]] = {}
+
     def reducer_override(self, value: Any) -> Any:
-        if issubclass(type(value), Iterator):  # whether one can be pickled depends on the version of Python
-            raise pickle.PicklingError
-        return NotImplemented if value is str or is_data(value) else (str, ())
+        if value is str:
+            return NotImplemented
+        if type(value) not in self._reducers:
+            self._reducers[type(value)] = _reducer_for(value)
+        return self._reducers[type(value)](value)
+
+
+def _reducer_for(example: Any) -> Callable[[Any], Any]:
+    """The `reducer_override` for all objects of one class."""
+    kind: Any = type(example)
+    if issubclass(kind, Iterator):  # whether one can be pickled depends on the version of Python
+        raise pickle.PicklingError
+    if not is_data(example):
+        return lambda value: (str, ())
+    if "__dataclass_params__" in vars(kind) and kind.__dataclass_params__.frozen:  # leave out its cached properties
+        names = [field.name for field in dataclasses.fields(kind)]
+        return lambda value: (str, (), [getattr(value, name, None) for name in names])
+    return lambda value: NotImplemented
 
 
 def is_mutable(value: Any, *, count_collections: bool = True, depth: int = 0) -> bool:
