@@ -1,6 +1,7 @@
 """Containers have the usual methods of list, dict and set from cluster version 2 on, and take times as keys."""
 
 from collections.abc import MutableMapping
+from copy import deepcopy
 from datetime import UTC, datetime, timedelta, timezone
 from types import SimpleNamespace
 
@@ -145,3 +146,16 @@ def test_upgrade_refuses_text_keys_that_become_naive_times():
 
     with pytest.raises(OperationFailed, match="cannot be compared"):
         newest(New)
+
+
+def test_error_names_the_missing_method_as_python_does(old):
+    with pytest.raises(AttributeError) as caught:
+        old.service.numbers.sort()
+    assert caught.value.name == "sort"
+
+
+def test_copy_of_a_container_follows_the_cluster_version_and_copies_no_other(old):
+    copied = {}
+    copy = deepcopy(old.service.numbers, copied)
+    assert id(old.service.map) not in copied
+    assert not hasattr(copy, "sort")

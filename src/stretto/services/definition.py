@@ -16,6 +16,7 @@ class Counter(Service):
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, overload
@@ -82,6 +83,7 @@ class ServiceContext:
     """The journal of a service, and the time and randomness of the running operation."""
 
     __slots__ = (
+        "__weakref__",
         "allowed_bytes",
         "asked_for_more",
         "cluster_version",
@@ -181,7 +183,7 @@ class Service:
             context.copies.attach(value, where)
             check_versions(where, code_version(type(self)), value.since, value.until)
             context.containers[name] = value
-            value._service_context = context
+            value._service_context = weakref.ref(context)
         elif isinstance(kind := get_origin(value) or value, type) and issubclass(kind, Container):
             raise TypeError(f"{where} is a type, and no container yet; write it with parentheses: {type_name(value)}()")
         elif isinstance(value, (MutableMapping, MutableSequence, MutableSet, bytearray)):

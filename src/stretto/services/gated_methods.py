@@ -15,7 +15,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def has_gated_methods(container: Container) -> bool:
     """Whether the container has these methods. It always does in `__init__`, which is not logged."""
-    context = container._service_context
+    context = container._service_context()
     return context is None or not context.is_initialized or context.cluster_version >= 2
 
 
@@ -41,7 +41,7 @@ class _GatedMethod:
             _log_comparison(container._where)
         if inherited := getattr(super(self._owner, container), self._name, None):  # from `object`, or from a mixin of a subclass
             return inherited
-        error = AttributeError(f"{type(container).__name__!r} object has no attribute {self._name!r}")
+        error = AttributeError(f"{type(container).__name__!r} object has no attribute {self._name!r}", name=self._name, obj=container)
         error.add_note(UPGRADE_NOTE)
         raise error
 

@@ -7,6 +7,7 @@ succeeded, so that a failure can undo every step.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -265,7 +266,7 @@ def _new_copy(old: ServiceInstance, name: str) -> Container:
         old.context.copies.attach(copy, f"{old.name}.{name}")
     else:
         copy = old.new_containers()[name]
-    copy._service_context = old.context
+    copy._service_context = weakref.ref(old.context)
     return copy
 
 

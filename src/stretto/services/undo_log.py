@@ -64,7 +64,7 @@ class Container:
         self.until = until
         self._record: Callable[[Step], None] = UNATTACHED.accept
         self._where = ""
-        self._service_context: Any = None
+        self._service_context: Callable[[], Any] = lambda: None  # a weak reference, which makes no cycle and stops `deepcopy`
 
     def attach(self, where: str, journal: Journal) -> None:
         """Attach this container to the service that owns `journal`, as `where`. Raises TypeError if its types are not allowed."""
