@@ -224,3 +224,17 @@ def test_cluster_heals_if_a_member_restarts_while_a_follower_waits_for_memory():
             cluster.limit(index)
     assert cluster.who_reported("drops its state") == {1}
     assert all(replica.state.snapshot() == cluster.replicas[0].state.snapshot() for replica in cluster.replicas)
+
+
+def test_follower_does_not_drop_its_state_on_replies_that_come_after_its_round():
+    """Their senders may have failed since."""
+    cluster, replies = Cluster(), []
+    cluster.leave_behind(2)
+    while len(replies) < 2:
+        assert cluster.now_ns < 1_000 * MS
+        cluster.wait(MS, lambda flight: replies.append(flight) if isinstance(flight.message, IncarnationsReply) else True)
+    cluster.cut_off = {2}
+    cluster.wait(2 * INTERVAL_NS)
+    cluster.in_flight += replies
+    assert cluster.deliver(IncarnationsReply) == 2
+    assert not cluster.who_reported("drops its state")

@@ -29,7 +29,7 @@ class StateDrop(Part):
         super().__init__(shared)
         self._nonce: int | None = None  # of the present round
         self._serving: dict[Address, int] = {}  # the members that count, each with the incarnation that has replied
-        self.timers = {"drop": self.cancel}
+        self.timers = {"state drop": self.cancel}
 
     @property
     def is_asking(self) -> bool:
@@ -41,7 +41,7 @@ class StateDrop(Part):
         self.port.report("lacks memory for a checkpoint")
         self._nonce, self._serving = self.port.random.getrandbits(_NONCE_BITS), {}
         self.group.send_to_peers(GetIncarnations(self._nonce))
-        self.port.set_timer("drop", ROUND_NS)
+        self.port.set_timer("state drop", ROUND_NS)
 
     def cancel(self) -> None:
         """End the round, if there is one, and keep the state."""
