@@ -89,7 +89,7 @@ def test_a_backup_survives_the_crash_of_its_source(later_calls):
     assert len(records) == 1
     stage.crash(2)
     write(stage, later_calls)
-    stage.run(1_000 * MS)
+    stage.run(2_500 * MS)
     assert restored(records) == stage.replicas[0].state.snapshot()
 
 

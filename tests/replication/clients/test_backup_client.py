@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import msgspec
+import pytest
 
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits
@@ -152,3 +153,18 @@ def test_a_backup_that_is_complete_takes_nothing_more():
     backup.stage.lose()
     assert backup.begun == 1
     assert backup.finish() == wanted
+
+
+@pytest.mark.parametrize("has_crashed", [False, True])
+def test_a_backup_begins_again_only_if_its_sender_stays_silent(has_crashed):
+    """The other replicas have newer checkpoints by then."""
+    backup = Backup()
+    backup.copy(1)
+    backup.stage.deliver(to=1)
+    backup.stage.deliver(CheckpointChunk)
+    backup.stage.lose()
+    backup.put(15)
+    if has_crashed:
+        backup.stage.crash(1)
+    backup.finish()
+    assert backup.begun == 1 + has_crashed

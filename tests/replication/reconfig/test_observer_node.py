@@ -281,3 +281,19 @@ def test_an_observer_with_records_of_a_previous_cluster_stops_before_it_is_a_mem
     node.on_message(0, Entries(1, [opening(1)], b"a former life..."))
     node.follow(members(1, 0, 1, 5))
     assert (port.stopped is not None, not joined) == (durable, durable)
+
+
+@pytest.mark.parametrize(("sender", "intervals", "begins_again"), [(1, 6, False), (1, 18, True), (0, 0, True)])
+def test_an_observer_gives_up_a_checkpoint_only_if_its_sender_has_lost_it_or_stays_silent(sender, intervals, begins_again):
+    source, node = following(RecordingPort(OWN)), following(port := RecordingPort(OWN))
+
+    def first_chunk_after(position):
+        source.on_message(0, Entries(position + 1, [opening(position + 1), opening(position + 2)], bytes(16)))
+        return msgspec.structs.replace(source.state.read(OWN, source.state.checkpoint, b"", 8), life=bytes(16))
+
+    node.on_message(0, first_chunk_after(0))
+    for _ in range(intervals):
+        node.on_timer("join")
+    node.on_message(sender, first_chunk_after(2))
+    asked = [message.position for _, message in port.sent if isinstance(message, FetchCheckpoint)]
+    assert asked[-1] == (4 if begins_again else 2)

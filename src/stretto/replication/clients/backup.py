@@ -11,6 +11,7 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint
+from stretto.replication.recovery.chunk_sender import ChunkSender
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.checkpoint import Assembly, as_record
 
@@ -55,6 +56,7 @@ class Copying:
         self._interval_ns = _TIMEOUT * config.timeouts.ns("retransmit")
         self._position = 0  # the records up to this position have arrived
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
+        self._sender = ChunkSender()
         self._early = EarlyChunks()
         self._assembly = Assembly()
         self._ask()
@@ -66,6 +68,7 @@ class Copying:
 
     def on_timer(self, name: str) -> None:
         """Ask the next replica after a timeout. It continues our checkpoint if it has that, and otherwise sends a newer one."""
+        self._sender.on_timeout()
         if not self._rescues:
             self._source = (self._source + 1) % self._n
         self._ask()
@@ -80,8 +83,9 @@ class Copying:
             self._go_on_after(self._position + len(message.entries))
         elif type(message) is CheckpointChunk:
             for chunk in self._early.in_order(source, message, lambda: self._next):
-                if self._is_next(chunk):
+                if self._is_next(source, chunk):
                     self._source = source  # stay with this sender: it has further chunks on the way
+                    self._sender.on_chunk(source)
                     self._take(chunk)
 
     def _take(self, chunk: CheckpointChunk) -> None:
@@ -102,12 +106,14 @@ class Copying:
             self._next = FetchCheckpoint(chunk.position, chunk.hash, following, _CHUNK_BYTES)
             self._ask()
 
-    def _is_next(self, chunk: CheckpointChunk) -> bool:
+    def _is_next(self, source: Address, chunk: CheckpointChunk) -> bool:
         """Whether this is the next chunk, or the first chunk of a newer checkpoint, which then replaces ours."""
         if crc32(chunk.data) != chunk.checksum:
             return False
         if self._next is not None and (chunk.position, chunk.hash, chunk.place) == (self._next.position, self._next.hash, self._next.place):
             return True
+        if self._next is not None and not self._sender.allows_restart(source):
+            return False
         return not chunk.place and chunk.position > (self._position if self._next is None else self._next.position)
 
     def _go_on_after(self, position: int) -> None:
@@ -119,7 +125,7 @@ class Copying:
             self._done()
 
     def snapshot(self) -> Any:
-        return [self._source, self._position, self._next, self._early.snapshot()]
+        return [self._source, self._position, self._next, self._sender.snapshot(), self._early.snapshot()]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""
