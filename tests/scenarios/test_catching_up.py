@@ -131,3 +131,26 @@ def test_reading_a_checkpoint_waits_for_a_slow_disk_and_keeps_no_entries():
     sink.is_full = False
     cluster.run(50 * MS)
     assert written[-1] == "closed"
+
+
+def test_a_streamed_checkpoint_keeps_the_calls_that_come_while_it_is_read():
+    cluster, written = Cluster(), []
+    cluster.put(40)
+    port = cluster.ports[2]
+
+    def compact_streamed(last):
+        replaced = len(port.records)
+
+        def close():
+            port.records[:replaced] = [*written, *last]
+
+        return SimpleNamespace(is_full=False, write=written.append, close=close, abort=lambda: None)
+
+    port.compact_streamed = port.persist_streamed = port.bookmark = compact_streamed
+    cluster.run(20 * MS)
+    cluster.replicas[2].reader.compact_now()
+    cluster.put(5)
+    cluster.run(50 * MS)
+    assert written[-1] in port.records
+    cluster.crash(2)
+    assert cluster.restart(2).state.snapshot() == cluster.replicas[0].state.snapshot()

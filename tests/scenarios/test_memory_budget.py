@@ -2,6 +2,7 @@
 
 import pytest
 from acting import MS
+from msgspec.structs import replace
 
 from stretto.catalog import protocol
 from stretto.core.config import Limits
@@ -226,15 +227,15 @@ def test_cluster_heals_if_a_member_restarts_while_a_follower_waits_for_memory():
     assert all(replica.state.snapshot() == cluster.replicas[0].state.snapshot() for replica in cluster.replicas)
 
 
-def test_follower_does_not_drop_its_state_on_replies_that_come_after_its_round():
-    """Their senders may have failed since."""
+@pytest.mark.parametrize(("rounds", "in_service", "drops"), [(0, True, True), (2, True, False), (0, False, False)])
+def test_follower_drops_its_state_only_on_recent_replies_of_members_in_service(rounds, in_service, drops):
     cluster, replies = Cluster(), []
     cluster.leave_behind(2)
     while len(replies) < 2:
         assert cluster.now_ns < 1_000 * MS
         cluster.wait(MS, lambda flight: replies.append(flight) if isinstance(flight.message, IncarnationsReply) else True)
     cluster.cut_off = {2}
-    cluster.wait(2 * INTERVAL_NS)
-    cluster.in_flight += replies
-    assert cluster.deliver(IncarnationsReply) == 2
-    assert not cluster.who_reported("drops its state")
+    cluster.wait(rounds * INTERVAL_NS)
+    for reply in replies:
+        cluster.replicas[2].on_message(reply.source, replace(reply.message, in_service=in_service))
+    assert (cluster.ports[2].stopped is not None) == drops
