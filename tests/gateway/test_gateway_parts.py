@@ -81,8 +81,13 @@ def test_pipeline_drops_only_the_results_beyond_its_memory(small_limits):
     assert outcomes[20].may_have_happened
 
 
+def test_pipeline_goes_on_after_a_lost_result(small_limits):
+    outcomes = [stretto.RequestTimeout(), *[b""] * 29]
+    assert run_pipeline(Backend(outcomes.__getitem__), 30)[0] == outcomes
+
+
 def test_pipeline_submits_nothing_after_an_unknown_outcome(small_limits):
-    backend = Backend(lambda number: stretto.RequestTimeout())
+    backend = Backend(lambda number: stretto.ClusterUnavailable())
     assert [outcome.may_have_happened for outcome in run_pipeline(backend, 30)[0]] == [True] * 10 + [False] * 20
     assert len(backend.submitted) == 10
 

@@ -71,12 +71,14 @@ class Pipeline:
             self._outcomes |= dict.fromkeys(indexes, self._stopped)
             return
         for index in indexes:
-            self._backend.submit(self._operations[index], partial(self._on_outcome, index), left_ns, id(self))
+            self._backend.submit(self._operations[index], partial(self._on_outcome, index, self._deadline_ns), left_ns, id(self))
 
-    def _on_outcome(self, index: int, outcome: Outcome) -> None:
+    def _on_outcome(self, index: int, deadline_ns: int, outcome: Outcome) -> None:
         if isinstance(outcome, bytes):
             if len(outcome) > LARGE:
                 outcome = self._keep(outcome)
+        elif isinstance(outcome, RequestTimeout) and monotonic_ns() < deadline_ns:
+            pass  # the call has happened, and only its result is lost
         elif isinstance(outcome, OutcomeUnknown) and self._stopped is None:  # that call could still take effect after a later one
             self._stopped = type(outcome)("an earlier call of the pipeline failed; the operation was not sent", may_have_happened=False)
         self._outcomes[index] = outcome
