@@ -22,7 +22,8 @@ for slow or old time replies, by 0.1 s for steering while it uses them, and by 0
 seconds.
 """
 
-LEASE_CALLS = tuple(msgspec.msgpack.encode(name) for name in ("renew_lock", "release_lock", "return_job", "finish_job"))
+RELEASES = tuple(msgspec.msgpack.encode(name) for name in ("release_lock", "finish_job"))
+LEASE_CALLS = (*RELEASES, *(msgspec.msgpack.encode(name) for name in ("renew_lock", "return_job")))
 """How the calls that renew or end a lease begin, after the one byte of their array's header. So a gateway knows them too."""
 
 

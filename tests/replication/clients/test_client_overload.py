@@ -236,4 +236,16 @@ def test_call_about_a_lease_leaves_ahead_of_the_backlog(service, name, arguments
     bench.call(1_000)
     bench.client.call(operation, print)
     bench.call(1_000)
-    assert bench.client._waiting.take([], bench.port.now_ns, 0)[0].operation == operation
+    assert bench.client._waiting.take([], bench.port.now_ns + 300 * MS, 0)[0].operation == operation
+
+
+@pytest.mark.parametrize(("waited_ms", "position"), [(0, 1_000), (600, 0)])
+@pytest.mark.parametrize(("service", "name", "arguments"), [(Locks, "release_lock", ("a", 1)), (Queues, "finish_job", (1, 1))])
+def test_end_of_a_lease_waits_briefly_for_earlier_calls(service, name, arguments, waited_ms, position):
+    operation = service.__stretto_methods__[name].encode(arguments, {})
+    bench, sent = Bench(speed=0), []
+    bench.call(1_000, timeout_ns=60_000 * MS)
+    bench.client.call(operation, print)
+    while calls := bench.client._waiting.take([], bench.port.now_ns + waited_ms * MS, 0):
+        sent += [call.operation for call in calls]
+    assert sent.index(operation) == position

@@ -7,7 +7,8 @@ or some time out. Age alone is no reason: the queue of a fixed number of callers
 Calls with the same `order` queue as one unit, at the position of the first. Once that has left, the others precede all other calls, one
 request at a time. So overload fails some pipelines entirely, and not a part of each.
 
-The calls that renew or end a lease also precede the backlog, or overload would cost the client its locks and jobs.
+The calls that renew or end a lease also precede the backlog, or overload would cost the client its locks and jobs. Without
+overload, a release waits briefly for earlier calls, which may be the writes that the lease protects.
 """
 
 from __future__ import annotations
@@ -17,15 +18,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
-from stretto.core.leases import LEASE_CALLS
+from stretto.core.leases import LEASE_CALLS, RELEASES
 from stretto.replication.clients.batching import Batch, Batching
 from stretto.replication.clients.inflight import Call, SentRequest, without_cancelled
 
 _MAX_GROWTH = 1.5
 """The factor by which the open calls may grow behind an old call. A closed loop varies less, by the calls that have just ended."""
 
+_MAX_RELEASE_WAIT_NS = 500_000_000
+"""How long a release waits for earlier calls."""
+
 _LEASES = -1
-"""The key of the lease calls among the started orders. No call has this order, so they never wait for each other."""
+"""The key of the renewals among the started orders. No call has this order, so they never wait for each other."""
 
 
 class CallQueue:
@@ -37,6 +41,7 @@ class CallQueue:
         self._calls: deque[Call] = deque()  # those without an order, and the first of each order in `_queued`
         self._queued: dict[int, deque[Call]] = {}  # by order, the calls behind that first one
         self._started: dict[int, deque[Call]] = {}  # by order, the calls behind one that has left
+        self._releases: deque[Call] = deque()  # of locks and jobs, without an order
         self._lifo_until_ns = 0
         self._baseline = 0  # the open calls, queued or outstanding, when the oldest was last seen young
 
@@ -44,14 +49,19 @@ class CallQueue:
         return chain.from_iterable(self._queues())
 
     def _queues(self) -> list[deque[Call]]:
-        return [*self._started.values(), self._calls, *self._queued.values()]
+        return [*self._started.values(), self._calls, self._releases, *self._queued.values()]
 
     def add(self, call: Call) -> None:
         """Queue a new call."""
         self.count += 1
         order = call.order
         if not order:
-            (self._started.setdefault(_LEASES, deque()) if call.operation.startswith(LEASE_CALLS, 1) else self._calls).append(call)
+            if not call.operation.startswith(LEASE_CALLS, 1):
+                self._calls.append(call)
+            elif call.operation.startswith(RELEASES, 1):
+                self._releases.append(call)
+            else:
+                self._started.setdefault(_LEASES, deque()).append(call)
         elif order in self._queued:
             self._queued[order].append(call)
         elif order in self._started:
@@ -86,7 +96,7 @@ class CallQueue:
 
         A call stays while a call of its order is `outstanding`, or while it is younger than `min_age_ns`.
         """
-        if not (min_age_ns or self._queued or self._started):  # two shortcuts for the usual cases
+        if not (min_age_ns or self._queued or self._started or self._releases):  # two shortcuts for the usual cases
             if self.count == 1:
                 call, self.count = self._calls.pop(), 0
                 return [] if call.is_cancelled is not None and call.is_cancelled() else [call]
@@ -96,11 +106,24 @@ class CallQueue:
                 return calls
         while True:
             batch = self._batching.new_batch(now_ns - min_age_ns)
-            calls = self._take_started(batch, outstanding) if self._started else []
+            calls = self._take_releases(batch, now_ns)
+            calls += self._take_started(batch, outstanding) if self._started else []
             calls += self._take_newest(batch) if self._choose_lifo(outstanding, now_ns) else self._take_oldest(batch)
+            calls += self._take_releases(batch, now_ns)
             self.count -= len(calls)
             if (wanted := without_cancelled(calls)) or not calls:
                 return wanted
+
+    def _take_releases(self, batch: Batch, now_ns: int) -> list[Call]:
+        releases, taken = self._releases, []
+        while releases and not self._must_wait(releases[0], now_ns) and batch.admit(releases[0]):
+            taken.append(releases.popleft())
+        return taken
+
+    def _must_wait(self, release: Call, now_ns: int) -> bool:
+        if not self._calls or _is_old(self._calls[0], now_ns):
+            return False
+        return self._calls[0].begun_ns <= release.begun_ns and now_ns - release.begun_ns < _MAX_RELEASE_WAIT_NS
 
     def _take_started(self, batch: Batch, outstanding: Iterable[SentRequest]) -> list[Call]:
         """Continue the orders whose last request has ended, round robin."""
