@@ -30,7 +30,8 @@ class World:
         self.is_async, self.retransmits = is_async, retransmits
         self.faults, self.completed, self.skew_s, self.thawed = {}, [], 0, threading.Event()
 
-    def execute(self, operation, *_):
+    def execute(self, operation, timeout_ns, *_):
+        self.last_timeout_ns = timeout_ns
         if faults := self.faults.get(name_in(operation)):
             return faults.pop(0)(lambda: self.direct.execute(operation))
         self.completed.append(name_in(operation))
@@ -72,6 +73,10 @@ def request_lost(call):
     raise stretto.ClusterUnavailable("no reply")
 
 
+def gateway_closed(call):
+    raise stretto.ClusterClosed("the gateway's own client has stopped")
+
+
 def reply_lost(call):
     request_lost(call())
 
@@ -97,7 +102,7 @@ def test_end_of_a_lease_is_repeated_until_it_gets_a_reply(world, block, fault):
 @pytest.mark.parametrize("block", BLOCKS)
 def test_failed_renewal_is_repeated(world, block, monkeypatch):
     monkeypatch.setattr(keepalive, "_RENEWALS", 100_000)
-    world.faults[RENEWALS[block]] = [request_lost, not_sent]
+    world.faults[RENEWALS[block]] = [gateway_closed, request_lost, not_sent]
     world.run(block, lambda: RENEWALS[block] in world.completed)
 
 
@@ -109,6 +114,12 @@ def test_calls_that_hang_in_a_gateway_are_hedged(world, block, monkeypatch):
     world.faults = {calls[block]: [lambda call: (call(), world.thawed.wait(60))[0]] for calls in (RENEWALS, ENDS)}
     world.run(block, lambda: RENEWALS[block] in world.completed)
     assert ENDS[block] in world.completed
+
+
+def test_finish_has_the_timeout_of_its_client(world):
+    """It can succeed after the lease, as long as no other worker has asked for a job."""
+    world.run(take)
+    assert world.last_timeout_ns is None
 
 
 def test_repeated_finish_after_the_lease_is_no_success(world):

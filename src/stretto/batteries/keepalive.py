@@ -17,7 +17,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from stretto.batteries.lease_calls import RETRY_S, AsyncGrant, Grant
 from stretto.batteries.waiting import Expiry
-from stretto.core.errors import ClusterClosed, ClusterReset, StrettoError
+from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
 P = ParamSpec("P")
@@ -73,7 +73,7 @@ def renewing(grant: Grant, renew: Callable[[], bool]) -> Iterator[None]:
                     if not renew():
                         break
                     due = _next_renewal(grant)
-                except (ClusterClosed, ClusterReset):
+                except ClusterReset:
                     break
                 except StrettoError:
                     due = Expiry(RETRY_S)
@@ -110,7 +110,7 @@ async def renewing_async(grant: AsyncGrant, renew: Callable[[], Awaitable[bool]]
                     if not await renew():
                         break
                     due = _next_renewal(grant)
-                except (ClusterClosed, ClusterReset):
+                except ClusterReset:
                     break
                 except StrettoError:
                     due = Expiry(RETRY_S)

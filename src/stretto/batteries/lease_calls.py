@@ -34,7 +34,7 @@ RETRY_S = 0.1
 _HEDGE_SHARE, _MIN_HEDGE_S, _MAX_HEDGE_S = 0.1, 0.25, 2.0
 """Another attempt starts after this share of the remaining lease, within these bounds. So a run of bad luck needs many attempts."""
 _MIN_TIMEOUT_S, _MAX_TIMEOUT_S = 2.0, 30.0
-"""An attempt waits for the rest of the lease, within these bounds. After the lease, it has the client's timeout."""
+"""A renewal waits for the rest of the lease, within these bounds. Later ones, and the other calls, have the client's timeout."""
 
 _tasks: set[asyncio.Task[_Outcome]] = set()
 """The running attempts. Those of a cancelled caller go on."""
@@ -151,8 +151,8 @@ class _Grant(Generic[C]):
         if self._cluster.life != self.origin.cluster_tag:
             raise ClusterReset("the cluster was re-created after it granted this lease")
 
-    def _timeout_ns(self, persists: bool) -> int | None:
-        return round(min(max(self.left_s, _MIN_TIMEOUT_S), _MAX_TIMEOUT_S) * 1e9) if persists and self.left_s else None
+    def _timeout_ns(self, call: Call) -> int | None:
+        return round(min(max(self.left_s, _MIN_TIMEOUT_S), _MAX_TIMEOUT_S) * 1e9) if call is self._renewal and self.left_s else None
 
     def _attempts(self, call: Call, persists: bool) -> _Attempts:
         self._check_origin()
@@ -178,7 +178,7 @@ class Grant(_Grant[Cluster]):
         return self._on_renewal(self._call(self._renewal, persists=True))
 
     def end(self, *call: Any, persists: bool = True) -> bool:
-        """Returns False if the lease may have been gone before. Unless it `persists`, it makes one attempt, with the client's timeout."""
+        """Returns False if the lease may have been gone before. Unless it `persists`, it makes one attempt."""
         return self._has_ended_it(self._call(call, persists))
 
     def _call(self, call: Call, persists: bool) -> _Reply:
@@ -186,7 +186,7 @@ class Grant(_Grant[Cluster]):
         hedges = persists and isinstance(self._cluster, Cluster) and not self._cluster._connected().retransmits
 
         def attempt() -> None:
-            outcomes.put(self._attempt(call, persists))
+            outcomes.put(self._attempt(call))
 
         while True:
             if outcomes.empty() and attempts.start() and not (hedges and try_in_thread(attempt)):
@@ -195,11 +195,11 @@ class Grant(_Grant[Cluster]):
                 if reply := attempts.on_outcome(*outcomes.get(timeout=attempts.wait_s())):
                     return reply
 
-    def _attempt(self, call: Call, persists: bool) -> _Outcome:
+    def _attempt(self, call: Call) -> _Outcome:
         began, cluster = now(), self._cluster
         try:
             self._check_origin()
-            calls = CallsInLife(cluster, self.origin.cluster_tag, self._timeout_ns(persists)) if isinstance(cluster, Cluster) else cluster
+            calls = CallsInLife(cluster, self.origin.cluster_tag, self._timeout_ns(call)) if isinstance(cluster, Cluster) else cluster
             return began, calls.call(*call)
         except Exception as error:
             return began, error
@@ -222,18 +222,18 @@ class AsyncGrant(_Grant[AsyncCluster]):
             if not attempts.start():
                 outcome = await _next_outcome(running, attempts.wait_s())
             elif hedges:
-                running.add(task := asyncio.create_task(self._attempt(call, persists)))
+                running.add(task := asyncio.create_task(self._attempt(call)))
                 _tasks.add(task)
                 task.add_done_callback(_tasks.discard)
             else:
-                outcome = await self._attempt(call, persists)
+                outcome = await self._attempt(call)
             if outcome and (reply := attempts.on_outcome(*outcome)):
                 for task in running:
                     task.cancel()
                 return reply
 
-    async def _attempt(self, call: Call, persists: bool) -> _Outcome:
-        began, cluster, timeout_ns = now(), self._cluster, self._timeout_ns(persists)
+    async def _attempt(self, call: Call) -> _Outcome:
+        began, cluster, timeout_ns = now(), self._cluster, self._timeout_ns(call)
         try:
             self._check_origin()
             calls = cluster.within(timeout_ns / 1e6) if timeout_ns and isinstance(cluster, AsyncCluster) else cluster
