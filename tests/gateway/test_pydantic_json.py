@@ -1,9 +1,11 @@
 """Pydantic's types at the JSON boundary: constraints, forms, and their description."""
 
 import json
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
+from enum import Enum
 from typing import Annotated, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import msgspec
@@ -36,6 +38,18 @@ class Checked:
 class Signed:
     cents: PositiveInt
     signature: bytes = Field(default=b"")
+
+
+@dataclass
+class Patch:
+    cents: PositiveInt
+    note: str | msgspec.UnsetType = msgspec.UNSET
+
+
+@dataclass
+class Counted:
+    cents: PositiveInt
+    count: int = field(default=0, init=False)
 
 
 class Chain(msgspec.Struct, frozen=True):
@@ -83,7 +97,12 @@ class Catalog(msgspec.Struct):
         (NewType("Cents", PositiveInt), "%d"),
         (dict[str, list[PositiveInt]], '{"a":[%d]}'),
         (Page[PositiveInt], '{"items":[%d]}'),
+        (Collection[PositiveInt], "[%d]"),
+        (dict[Enum("Size", "SMALL"), PositiveInt], '{"1":%d}'),
+        (dict[Literal[1, 2], PositiveInt], '{"1":%d}'),
         (Plain, '{"cents":%d}'),
+        (Patch, '{"cents":%d}'),
+        (Counted, '{"cents":%d,"count":3}'),
         (Checked, '{"cents":%d}'),
         (Signed, '{"cents":%d,"signature":"/w=="}'),
         (Chain, '{"cents":1,"rest":{"cents":%d,"rest":null}}'),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping
 from datetime import timedelta
+from enum import Enum
 from functools import cache, partial, reduce
 from operator import or_
 from types import UnionType
@@ -15,7 +16,7 @@ import msgspec
 from stretto.services.values.models import ModelUnion, is_model
 
 _PACKAGES = ("pydantic", "pydantic_core", "annotated_types")
-_OTHER_JSON = (bytes, bytearray, memoryview, timedelta, Any, list, tuple, dict)
+_OTHER_JSON = (bytes, bytearray, memoryview, timedelta, msgspec.UnsetType, Any, list, tuple, dict)
 """Pydantic writes these otherwise than msgspec does; the last four may hold the others."""
 
 
@@ -31,9 +32,19 @@ def needs_msgspec(annotation: Any) -> bool:
         or isinstance(part, msgspec.Meta)
         or _has_aliases(part)
         or (isinstance(part, type) and issubclass(part, msgspec.Struct | dict))
-        or (get_origin(part) is dict and get_origin(get_args(part)[0]) is tuple)
+        or (dataclasses.is_dataclass(part) and not _is_of_pydantic(part) and not all(field.init for field in dataclasses.fields(part)))
+        or get_origin(part) is Collection
+        or (get_origin(part) in (dict, Mapping, MutableMapping) and any(map(_is_unreadable_key, get_args(part)[:1])))
         for part in _parts(annotation)
     )
+
+
+def _is_unreadable_key(kind: Any) -> bool:
+    """Whether pydantic cannot read this type from the key of a JSON object."""
+    kind = _resolved(kind)
+    if isinstance(kind, type) and issubclass(kind, Enum):
+        return not all(isinstance(member.value, str) for member in kind)
+    return get_origin(kind) is tuple or (get_origin(kind) is Literal and not all(isinstance(value, str) for value in get_args(kind)))
 
 
 def _has_aliases(part: Any) -> bool:
@@ -114,7 +125,7 @@ def _for_instances(annotation: Any) -> Any:
         return Annotated[Any, AfterValidator(partial(_validate_record, kind, arguments))]
     if not arguments or origin is Literal:
         return annotation
-    generic: Any = Union if origin is UnionType else origin
+    generic: Any = Union if origin is UnionType else list if origin is Collection else origin
     return generic[tuple(map(_for_instances, arguments))]
 
 
