@@ -57,6 +57,24 @@ def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
     assert finding.found, finding
 
 
+@pytest.mark.thorough
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("adaptive-fast-without-leader", "result without a quorum"),
+        ("adaptive-fast-quorum-too-small", "result without a quorum"),
+        ("query-unmatched-reply-counted", "result without a quorum"),
+        ("adaptive-prepare-drops-later-entries", "follower lost an entry"),
+        ("adaptive-merge-drops-the-fast-path", "merge lost an entry"),
+    ],
+)
+def test_fuzz_finds_a_broken_rule_of_the_specification_within_20_runs(name: str, kind: str) -> None:
+    finding = asyncio.run(hunt(next(mutant for mutant in MUTANTS if mutant.name == name)))
+    assert (finding.found, finding.kind) == (True, kind)
+    assert finding.effort["runs"] <= 20
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.hunter.beginning], ids=lambda mutant: mutant.name)
 def test_every_schedule_can_still_be_played(mutant: Mutant) -> None:
@@ -89,7 +107,7 @@ def test_hunters_detect_sample_mutants(capsys: pytest.CaptureFixture[str]) -> No
     names = [
         "undo-without-machine",
         "vote-after-state-loss",
-        "answers-of-two-views-counted",
+        "adaptive-speculative-called-matched",
     ]
     assert run(["mutants", *(word for name in names for word in ("--only", name)), "--json"]) == 0
     report = json.loads(capsys.readouterr().out)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import adaptive, scenario
+from stretto.lab.mutants.hunters import adaptive, disordered, failovers, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.adaptive.client"
@@ -13,6 +13,22 @@ _SLOW_PATH = "stretto.protocols.adaptive.slow_path"
 _STATE = "stretto.replication.rsm.state"
 
 MUTANTS = (
+    Mutant(
+        "adaptive-fast-quorum-too-small",
+        "A superquorum of speculative replies completes a call, not one fewer",
+        _CLIENT,
+        "voters.bit_count() >= quorums.superquorum)",
+        "voters.bit_count() >= quorums.superquorum - 1)",
+        adaptive(3),
+    ),
+    Mutant(
+        "adaptive-prepare-drops-later-entries",
+        "A follower keeps its later entries if its log agrees with a Prepare",
+        _LOG,
+        "elif state.log.matching_prefix(matched, new) < last:",
+        "elif new:",
+        disordered("adaptive"),
+    ),
     Mutant(
         "adaptive-slow-quorum-too-small",
         "f+1 matched replies complete a call, with the leader's or without, and not one fewer",
@@ -59,7 +75,7 @@ MUTANTS = (
         "stretto.replication.views.merge",
         "kept + supported(extending, position, summary, merge_support)",
         "kept",
-        scenario("test_logs_of_two_views.py::test_fast_path_call_keeps_its_position_if_only_the_next_leader_has_another_order"),
+        failovers(),
     ),
     Mutant(
         "adaptive-commit-quorum-too-small",
@@ -127,5 +143,29 @@ MUTANTS = (
         "        self._reordering.check_load(self.port.now_ns)\n",
         "        pass\n",
         scenario("test_path_choice.py::test_slow_path_ends_within_a_second_after_the_load_falls"),
+    ),
+    Mutant(
+        "adaptive-fast-without-leader",
+        "A superquorum of replies includes the leader's",
+        _CLIENT,
+        "(has_leader and voters.bit_count() >= quorums.superquorum)",
+        "(voters.bit_count() >= quorums.superquorum)",
+        adaptive(5),
+    ),
+    Mutant(
+        "adaptive-merge-without-matched",
+        "The next view begins with the entries that a voter has matched",
+        _MERGE,
+        "    kept = matched_prefix(candidates, base)\n",
+        "    kept = matched_prefix(candidates, base)[:0]\n",
+        disordered("adaptive"),
+    ),
+    Mutant(
+        "adaptive-matched-not-persisted",
+        "A follower's matched position survives a crash",
+        _LOG,
+        "        if not self.passive_followers and self.port.durable:\n",
+        "        if self.passive_followers and self.port.durable:\n",
+        adaptive(3, "disk"),
     ),
 )

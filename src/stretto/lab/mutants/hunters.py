@@ -105,6 +105,32 @@ def steady(
     return swarm("--protocol", protocol, *_short(replicas, durability, faults, operations), *changes)
 
 
+def disordered(protocol: str) -> Hunter:
+    """Random short runs with frequent view changes, in which five replicas receive requests in different orders."""
+    settings = ("order=arrival", "queries=0", "think_ns=0", "links.skew.spread_ns=1000000", "fault_ns=200000000")
+    return steady("notice,one_way_partition,pause", *settings, protocol=protocol, replicas=5, operations=150)
+
+
+def failovers() -> Hunter:
+    """Random runs in which an adaptive leader is replaced while its four followers have unmatched entries, in different orders.
+
+    Calls are sparse and timeouts long, so that the cluster stays on the fast path.
+    """
+    load = ("order=arrival", "queries=0", "think_ns=300000000", "fault_ns=4000000000")
+    links = ("links.skew.kind=uniform", "links.skew.spread_ns=20000000")
+    timeouts_ms = {
+        "client_retransmit": 500,
+        "sync_interval": 25,
+        "sync_patience": 60,
+        "sync_timeout": 100,
+        "leader_timeout": 100,
+        "view_change_timeout": 150,
+        "retransmit": 50,
+    }
+    timeouts = (f"timeouts.{name}_ms={value}" for name, value in timeouts_ms.items())
+    return steady("pause", *load, *links, *timeouts, protocol="adaptive", replicas=5, operations=600)
+
+
 def explorer(bounds: str, seconds: float = 180) -> Hunter:
     """Every order of events in a small world."""
     return Hunter("explore", (*_SPECULATIVE, "--bounds", bounds), seconds)

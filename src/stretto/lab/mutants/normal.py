@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import explorer, network, steady
+from stretto.lab.mutants.hunters import disordered, explorer, network, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.speculative.client"
@@ -86,5 +86,28 @@ MUTANTS = (
         "self.answer(request, position, results)",
         "self.answer(request, position, self.state.results_at(self.state.log.last))",
         network(3),
+    ),
+    Mutant(
+        "answers-of-two-views-counted",
+        "A client counts only replies of one view together",
+        "stretto.replication.clients.session_client",
+        """\
+        if tally is None or view > tally.view:
+            sent.answered = True
+            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
+                return None
+            sent.tally = self.new_tally(message)
+        elif view < tally.view:
+            self.ignore("of an older view")
+            return None
+""",
+        """\
+        if tally is None:
+            sent.answered = True
+            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
+                return None
+            sent.tally = self.new_tally(message)
+""",
+        disordered("speculative"),
     ),
 )

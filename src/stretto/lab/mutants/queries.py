@@ -41,7 +41,7 @@ MUTANTS = (
         _CALLS,
         "countOf(matched.values(), reply)",
         "votes",
-        scenario("test_matched_queries.py::test_a_query_does_not_show_unmatched_entries_that_a_failover_reorders"),
+        swarm("--protocol", "adaptive", *_READS, *_FAULTS),
     ),
     Mutant(
         "query-matched-by-a-minority",

@@ -40,52 +40,6 @@ _COLLISION_OF_WHICH_ONE_VOTER_KNOWS = Script(
     """,
 )
 
-_REPLIES_OF_TWO_VIEWS = Script(
-    "speculative",
-    "replicas=5,operations=2,timers=12,views=9",
-    # r3 and r4 have answered a in view 0, r0 and r1 at the same position in view 1. r2 was in view 1 without a.
-    # r3 and r4 have voted for view 2 of r2.
-    """
-    c0 calls
-    r3 gets Request from c0
-    r4 gets Request from c0
-    r1 late leader
-    r2 late leader
-    r3 late leader
-    r1 gets Suspect from r2
-    r1 gets Suspect from r3
-    r0 gets StartViewChange from r1
-    r2 gets StartViewChange from r1
-    r1 gets StartViewChange from r0
-    r1 gets StartViewChange from r2
-    r0 gets StartViewChange from r2
-    r2 gets StartViewChange from r0
-    r1 gets DoViewChange from r0
-    r1 gets DoViewChange from r2
-    r0 gets StartView from r1
-    r2 gets StartView from r1
-    r0 gets Request from c0
-    r1 gets Request from c0
-    c0 gets SpeculativeReply from r3
-    c0 gets SpeculativeReply from r4
-    c0 gets SpeculativeReply from r0
-    c0 gets SpeculativeReply from r1
-    r3 gets StartViewChange from r0
-    r3 gets StartViewChange from r1
-    r3 timer escalate
-    r2 misses StartViewChange from r3
-    r2 gets StartViewChange from r3
-    r4 misses StartViewChange from r3
-    r4 gets StartViewChange from r3
-    r3 misses StartViewChange from r2
-    r3 gets StartViewChange from r2
-    r3 gets StartViewChange from r4
-    r4 misses StartViewChange from r2
-    r4 gets StartViewChange from r2
-    r2 gets DoViewChange from r3
-    """,
-)
-
 _LATE_VOTE_QUICK_RECOVERY = Script(
     "speculative",
     "operations=2,timers=8,views=6,crashes=1",
@@ -159,47 +113,6 @@ _LEADER_RESTARTS_WITH_AN_ENTRY_OF_ITS_OWN = Script(
     r0 timer sync
     r1 gets Sync from r0
     r0 gets SyncReply from r1
-    r1 late leader
-    r2 late leader
-    r1 gets Suspect from r2
-    """,
-    durable=True,
-)
-
-_FOLLOWERS_AGREE_WITHOUT_THE_LEADER = Script(
-    "adaptive",
-    "replicas=5,operations=2,timers=4,views=0",
-    # All followers have answered a. The leader has b there.
-    """
-    c0 calls
-    c1 calls
-    r0 gets Request from c1
-    r1 gets Request from c0
-    r2 gets Request from c0
-    r3 gets Request from c0
-    r4 gets Request from c0
-    c0 gets AdaptiveReply from r1
-    c0 gets AdaptiveReply from r2
-    c0 gets AdaptiveReply from r3
-    """,
-)
-
-_MATCHED_BY_THE_LAST_VOTER = Script(
-    "adaptive",
-    "operations=2,timers=6,views=1,crashes=1",
-    # r0 has committed a, which r2 has matched before its restart. r1 has b before a. Both followers suspect the leader.
-    """
-    c0 calls
-    c1 calls
-    r0 gets Request from c0
-    r1 gets Request from c1
-    r1 gets Request from c0
-    c0 gets AdaptiveReply from r0
-    c0 gets AdaptiveReply from r1
-    r0 gets Conflict from c0
-    r2 gets Prepare from r0
-    r0 gets PrepareOk from r2
-    r2 restarts
     r1 late leader
     r2 late leader
     r1 gets Suspect from r2
@@ -335,29 +248,6 @@ MUTANTS = (
         after(_COLLISION_OF_WHICH_ONE_VOTER_KNOWS),
     ),
     Mutant(
-        "answers-of-two-views-counted",
-        "A client counts only replies of one view together",
-        "stretto.replication.clients.session_client",
-        """\
-        if tally is None or view > tally.view:
-            sent.answered = True
-            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
-                return None
-            sent.tally = self.new_tally(message)
-        elif view < tally.view:
-            self.ignore("of an older view")
-            return None
-""",
-        """\
-        if tally is None:
-            sent.answered = True
-            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
-                return None
-            sent.tally = self.new_tally(message)
-""",
-        after(_REPLIES_OF_TWO_VIEWS),
-    ),
-    Mutant(
         "requests-appended-between-views",
         "A replica that has left a view keeps requests until it is in the next",
         "stretto.replication.gate",
@@ -384,14 +274,6 @@ MUTANTS = (
         after(_COLLISION_OF_WHICH_ONE_VOTER_KNOWS),
     ),
     Mutant(
-        "adaptive-fast-without-leader",
-        "A superquorum of replies includes the leader's",
-        "stretto.protocols.adaptive.client",
-        "(has_leader and voters.bit_count() >= quorums.superquorum)",
-        "(voters.bit_count() >= quorums.superquorum)",
-        after(_FOLLOWERS_AGREE_WITHOUT_THE_LEADER),
-    ),
-    Mutant(
         "nopaxos-request-wins-over-no-op",
         "In a merge, a no-op in any log replaces the request that was stamped for its position",
         "stretto.protocols.nopaxos.merging",
@@ -414,22 +296,6 @@ MUTANTS = (
         if source >= group.n:
 """,
         after(_TWO_STAMPS_WITH_ONE_NUMBER),
-    ),
-    Mutant(
-        "adaptive-merge-without-matched",
-        "The next view begins with the entries that a voter has matched",
-        "stretto.replication.views.merge",
-        "    kept = matched_prefix(candidates, base)\n",
-        "    kept = matched_prefix(candidates, base)[:0]\n",
-        after(_MATCHED_BY_THE_LAST_VOTER),
-    ),
-    Mutant(
-        "adaptive-matched-not-persisted",
-        "A follower's matched position survives a crash",
-        "stretto.replication.leader.log_replication",
-        "        if not self.passive_followers and self.port.durable:\n",
-        "        if self.passive_followers and self.port.durable:\n",
-        after(_MATCHED_BY_THE_LAST_VOTER),
     ),
     Mutant(
         "nopaxos-leader-resumes-its-view",
