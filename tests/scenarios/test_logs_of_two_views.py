@@ -6,7 +6,17 @@ from acting import MS, open_sessions, operations
 from stretto import catalog
 from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
-from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint, Prepare, Request
+from stretto.replication.messages import (
+    CheckpointChunk,
+    DoViewChange,
+    Entries,
+    Fetch,
+    FetchCheckpoint,
+    Prepare,
+    Request,
+    StartView,
+    StartViewChange,
+)
 from stretto.testing.stage import Stage
 
 
@@ -53,6 +63,32 @@ def test_prepare_of_the_old_leader_is_not_appended_to_a_checkpoint_of_a_later_vi
     stage.run(500 * MS, avoids_r4)
     stage.run(500 * MS, lambda flight: flight.destination != 4 or isinstance(flight.message, CheckpointChunk | Entries))
     assert (lagging.view, lagging.metrics()["checkpoints_installed"]) == (0, 1)
+    handle = stage.call(clients[0], b"z")
+    stage.run(500 * MS)
+    assert handle in stage.results
+    assert lagging.state.log.last_hash == stage.replicas[1].state.log.last_hash
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("calls", range(12, 16))  # so that one checkpoint falls between the StartView's entries
+def test_start_of_an_abandoned_view_is_not_appended_to_a_checkpoint_of_a_later_view(calls):
+    """Only r4, which lags, learns that view 5 starts with [y x]. View 6 commits [x], and r4 fetches that state in order to enter view 5."""
+    stage = Stage(catalog.protocol("adaptive"), 5, NullMachine, limits=Limits(checkpoint_operations=4))
+    clients, lagging = [stage.client(), stage.client()], stage.replicas[4]
+    for number in range(calls):
+        stage.call(clients[number % 2], b"filler")
+        stage.run(30 * MS, avoids_r4)
+    for client, operation in (clients[1], b"y"), (clients[0], b"x"):
+        stage.call(client, operation)
+        stage.deliver(Request, to=0)
+        stage.lose()
+    stage.crash(clients[1].port.address)
+    stage.replicas[0].view_change.start_next("test")
+    stage.run(MS, lambda flight: isinstance(flight.message, StartView if flight.destination == 4 else StartViewChange | DoViewChange))
+    stage.crash(0)
+    stage.run(500 * MS, avoids_r4)
+    stage.run(500 * MS, lambda flight: flight.destination != 4 or isinstance(flight.message, CheckpointChunk | Entries))
+    assert (lagging.view, lagging.metrics()["checkpoints_installed"]) == (5, 1)
     handle = stage.call(clients[0], b"z")
     stage.run(500 * MS)
     assert handle in stage.results

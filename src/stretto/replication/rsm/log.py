@@ -110,9 +110,12 @@ class Log:
     def contradicts(self, base: int, base_hash: bytes, entries: Sequence[Request], position: int) -> bool:
         """Whether a log with this hash at `base`, and these entries after it, lacks any of our entries up to `position`.
 
-        False if the logs cannot be compared: `base` is after `position`, or before our start.
+        False if the logs cannot be compared at `position`. A log that begins before our start may also end early: a fetched checkpoint
+        can be ahead of the log with which the current view started.
         """
-        if not self.start <= base <= position:
+        if position < max(base, self.start):
+            return False
+        if base < self.start and base + len(entries) < position:
             return False
         running = base_hash
         for request in entries[: position - base]:
