@@ -153,7 +153,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The version of the last attempted upgrade. It failed if this exceeds `version`."""
     code_versions: dict[str, int] = {}
     """By replica, the newest version that its code supports."""
-    upgrade_missing_bytes: int = 0
+    upgrade_missing_bytes: _Count = 0
     """The memory that it lacks for the upgrade to its code's version. It does not announce that version meanwhile."""
     upgrade_written: int | None = 0
     """The value of `compacted` at which the last upgrade is stored; None until its checkpoint is written."""
