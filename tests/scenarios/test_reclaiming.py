@@ -130,14 +130,25 @@ def test_a_large_value_among_many_small_ones_is_freed():
     assert cluster.disk_bytes() < SIZE
 
 
-def test_growing_overwriting_and_moving_cause_no_checkpoint():
+def test_growing_and_overwriting_cause_no_checkpoint():
     cluster = Cluster("unreplicated")
     before = cluster.leader.state.checkpoint_positions()
     cluster.for_all("put", bytes(SIZE))
-    cluster.for_all("take")
     for _ in range(4):
         cluster.for_all("write", 1, bytes(SIZE))
     assert cluster.leader.state.checkpoint_positions() == before
+
+
+def test_moving_all_values_causes_at_most_one_checkpoint():
+    """A move has the undo data of a deletion."""
+    cluster = Cluster("unreplicated")
+    cluster.for_all("put", bytes(SIZE))
+    read = {cluster.leader.reader.last_read}
+    for key in range(COUNT):
+        cluster.call("take", key)
+        cluster.idle()
+        read.add(cluster.leader.reader.last_read)
+    assert len(read) <= 2
 
 
 def test_false_detections_back_off():
@@ -155,11 +166,14 @@ def test_false_detections_back_off():
 def test_results_do_not_expire_while_a_client_fetches_them():
     cluster = Cluster("unreplicated")
     cluster.for_all("put", bytes(SIZE))
-    cluster.for_all("take")
+    for key in range(COUNT):
+        cluster.call("take", key)
+    log = cluster.leader.state.log
+    client = log.entry_at(log.last).client
     kept = cluster.leader.results
     kept.expire()
     for reference in list(kept._kept[True])[:3]:
-        kept.on_get_result(cluster.leader.state.log.entry_at(cluster.leader.state.log.last).client, GetResult(reference))
+        kept.on_get_result(client, GetResult(reference))
         cluster.idle()
     assert kept.metrics()["large_result_bytes"] > COUNT * SIZE
     cluster.idle()
