@@ -505,6 +505,7 @@ def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(threads):
     threads[0].join()
 
 
+@pytest.mark.processes
 def test_a_program_that_never_leaves_its_block_ends():
     program = """
 import functools, os, queue

@@ -106,6 +106,7 @@ def test_text_output(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ]
 
 
+@pytest.mark.thorough
 def test_inspection_is_read_only_and_works_while_the_replica_runs(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     disk = Disk(data, SPECULATIVE, CONFIG, 2)
     before = {file.name: file.read_bytes() for file in data.iterdir()}

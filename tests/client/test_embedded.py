@@ -130,6 +130,7 @@ def test_stale_reads_are_fresh_and_cannot_write():
     assert cluster.stale().call(Accounts.balance, "Ada") == stretto.Stale(5, position=1, age_s=0)
 
 
+@pytest.mark.thorough
 def test_chain_of_callbacks_does_not_overflow_the_stack():
     cluster = stretto.connect(Accounts)
 

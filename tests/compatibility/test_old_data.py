@@ -60,6 +60,7 @@ def test_a_replica_that_was_behind_when_its_data_was_converted_copies_that_of_th
         cluster.stop()
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("commit", "protocol"),
     [
@@ -115,6 +116,7 @@ def test_what_was_answered_before_a_power_failure_is_there(archive, tmp_path):
         assert [key for key in (tmp_path / "written").read_text().split() if key.encode() not in found] == []
 
 
+@pytest.mark.processes
 @recordings("service")
 def test_a_service_has_what_its_containers_held(archive, tmp_path):
     for restore in sources(unpacked(archive, tmp_path)):

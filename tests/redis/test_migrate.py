@@ -137,6 +137,7 @@ def test_everything_comes_into_the_cluster_and_back(cluster: Server, real: redis
     assert done == (2, "0 keys copied", "functions refused: ERR Library 'lib' already exists: lib")
 
 
+@pytest.mark.processes
 def test_keys_that_are_there_are_only_replaced_if_asked(cluster: Server, real: redis.Redis) -> None:
     real.rpush("a", 1, 2)
     real.set("b", "new")
@@ -149,6 +150,7 @@ def test_keys_that_are_there_are_only_replaced_if_asked(cluster: Server, real: r
     assert cluster.client().lrange("a", 0, -1) == [b"1", b"2"]
 
 
+@pytest.mark.processes
 def test_keys_that_only_the_target_has_are_counted(cluster, real):
     real.mset({"kept": "old", "deleted since": "old"})
     cluster.client().set("kept", "new")
@@ -156,6 +158,7 @@ def test_keys_that_only_the_target_has_are_counted(cluster, real):
     assert done == (0, "1 key copied", "the target has 1 key more than the source: a copy deletes nothing")
 
 
+@pytest.mark.processes
 def test_keys_that_cannot_be_copied_are_reported(cluster: Server, real: redis.Redis) -> None:
     real.config_set("proto-max-bulk-len", 64 << 20)
     real.setrange("large", 17 << 20, "x")
@@ -165,6 +168,7 @@ def test_keys_that_cannot_be_copied_are_reported(cluster: Server, real: redis.Re
     assert errors.endswith(": large")
 
 
+@pytest.mark.processes
 def test_a_consumer_group_goes_on_where_it_was(cluster: Server, real: redis.Redis) -> None:
     """What a consumer has not acknowledged is its own still, and the next read gives what nobody has got."""
     ids = [real.xadd("jobs", {"number": number}) for number in range(1_200)]
@@ -179,6 +183,7 @@ def test_a_consumer_group_goes_on_where_it_was(cluster: Server, real: redis.Redi
     assert [entry_id for entry_id, _ in answer[0][1]] == ids[1_100:]
 
 
+@pytest.mark.processes
 def test_a_stream_that_never_had_an_entry_is_copied_and_lost_pending_entries_are_named(cluster, real):
     real.xgroup_create("empty", "workers", "$", mkstream=True)
     real.xgroup_create("trimmed", "workers", "$", mkstream=True)
@@ -217,6 +222,7 @@ def test_a_slow_copy_changes_no_expiry(cluster, real, slow):
     assert cluster.client().pexpiretime("session") == pytest.approx(real.pexpiretime("session"), abs=1_200)
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("direction", ["import", "export"])
 def test_a_copy_keeps_the_millisecond_of_expiry(cluster, real, direction):
     source, target = (real, cluster.client()) if direction == "import" else (cluster.client(), real)
@@ -251,6 +257,7 @@ def test_a_distant_server_changes_no_expiry(cluster, real, there_s, back_s):
     assert cluster.client().pexpiretime("session") == real.pexpiretime("session")
 
 
+@pytest.mark.processes
 def test_keys_that_the_target_evicts_after_they_were_copied_are_counted(cluster, real):
     cluster.client().mset({f"key {number}": "x" * 2_000 for number in range(1_000)})
     real.config_set("maxmemory-policy", "allkeys-lru")
@@ -260,6 +267,7 @@ def test_keys_that_the_target_evicts_after_they_were_copied_are_counted(cluster,
     assert f"raise its maxmemory: {real.info('stats')['evicted_keys']} keys" in errors
 
 
+@pytest.mark.processes
 def test_a_value_that_is_refused_leaves_the_one_that_is_there(cluster: Server, real: redis.Redis) -> None:
     real.config_set("proto-max-bulk-len", 64 << 20)
     real.setrange("large", 17 << 20, "x")
@@ -319,6 +327,7 @@ def test_leftovers_of_an_interrupted_copy_are_not_part_of_the_next(cluster: Serv
     assert cluster.client().lrange("jobs", 0, -1) == [b"a", b"b"]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("stop", ["RPUSH", "RENAME"])
 def test_a_copy_removes_the_drafts_of_its_keys_that_another_has_left(cluster, real, stop):
     cluster.client().rpush("jobs", *range(1_200))
@@ -351,6 +360,7 @@ async def exported(cluster, real, before):
     return copying
 
 
+@pytest.mark.processes
 def test_a_copy_does_not_give_a_key_the_draft_of_another(cluster, real):
     cluster.client().rpush("jobs", *range(1_200))
     first_is_complete, second_has_begun, first_has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -377,6 +387,7 @@ def test_a_copy_does_not_give_a_key_the_draft_of_another(cluster, real):
     assert (real.keys(), real.llen("jobs"), real.ttl("jobs")) == ([b"jobs"], 1_200, -1)
 
 
+@pytest.mark.processes
 def test_data_that_the_source_withholds_is_reported(cluster, real):
     real.function_load(FUNCTION)
     real.xgroup_create("jobs", "workers", "$", mkstream=True)
@@ -389,6 +400,7 @@ def test_data_that_the_source_withholds_is_reported(cluster, real):
         assert cluster.client().keys() == [b"plain"]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("kind", ["RPUSH", "SADD"])
 @pytest.mark.parametrize("pages", [1, 2])
 def test_a_value_that_the_target_loses_meanwhile_is_named(cluster, real, kind, pages):
@@ -418,6 +430,7 @@ def test_a_value_that_the_target_loses_meanwhile_is_named(cluster, real, kind, p
     assert (real.keys(), real.get("jobs")) == ([b"jobs"], b"former")
 
 
+@pytest.mark.processes
 def test_values_whose_pages_are_too_large_for_a_reply_are_exported(real, monkeypatch):
     monkeypatch.setattr("stretto.redis.store.LARGEST_REPLY_BYTES", 10_000)
     store, texts = Store(), [b"%01000d" % number for number in range(100)]
@@ -458,6 +471,7 @@ def test_a_draft_in_the_source_replaces_no_value(cluster: Server, real: redis.Re
     assert [cluster.client().llen(name) for name in names] == [2] * 20
 
 
+@pytest.mark.processes
 def test_a_key_that_expires_at_the_end_of_time_is_copied(cluster, real):
     real.set("far", "away", pxat=2**63 - 1)
     status, _, errors = stretto(cluster.cluster.folder, "import", url_of(real))
@@ -465,6 +479,7 @@ def test_a_key_that_expires_at_the_end_of_time_is_copied(cluster, real):
     assert cluster.client().pttl("far") > 2**61
 
 
+@pytest.mark.processes
 def test_a_key_that_the_target_does_not_let_be_renamed_is_named(cluster, real):
     cluster.client().set("plain", 1)
     real.execute_command("ACL", "SETUSER", "bob", "on", ">secret", "~*", "+@all", "-rename", "-renamenx")
@@ -478,12 +493,14 @@ def test_a_database_in_the_query_is_not_ignored():
         asyncio.run(connect("redis://127.0.0.1:1?db=7"))
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("rest", ["?ssl=true", "?password=secret", "?db=", "#3"])
 def test_no_option_of_an_address_is_ignored(real, rest):
     with pytest.raises(ConfigurationError, match="takes no options"):
         asyncio.run(connect(url_of(real) + rest))
 
 
+@pytest.mark.processes
 def test_a_user_without_a_password_is_not_ignored(real):
     with pytest.raises(ConfigurationError, match="does not accept the password"):
         asyncio.run(connect(url_of(real).replace("//", "//nobody@")))
@@ -510,6 +527,7 @@ def left_out(source_client, target_client, refused, error):
     return asyncio.run(copy())
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("refused", ["CREATECONSUMER", "ENTRIESREAD", "ENTRIESADDED"])
 def test_a_part_of_a_stream_that_the_target_refuses_is_named(cluster, real, refused):
     real.xadd("jobs", {"a": 1})
@@ -518,17 +536,20 @@ def test_a_part_of_a_stream_that_the_target_refuses_is_named(cluster, real, refu
     assert left_out(real, cluster.client(), refused, "ERR syntax error") == [[b"jobs"]]
 
 
+@pytest.mark.processes
 def test_a_hash_whose_expiry_is_not_shown_is_named(cluster, real):
     real.hset("session", "a", 1)
     assert left_out(real, cluster.client(), "HPTTL", "NOPERM no") == [[b"session"]]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("ttl_s", [None, 1_000])
 def test_a_draft_that_is_evicted_at_the_last_moment_is_named(cluster, real, ttl_s):
     real.set("plain", 1, ex=ttl_s)
     assert left_out(real, cluster.client(), "RENAMENX", "ERR no such key") == [[b"plain"]]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("change", [("DEL", "jobs"), ("LPOP", "jobs"), ("LMOVE", "jobs", "jobs", "LEFT", "RIGHT")])
 def test_a_long_value_that_changes_meanwhile_is_named_and_not_cut_short(cluster, real, change):
     real.rpush("jobs", *range(2_000))
@@ -553,6 +574,7 @@ def test_a_long_value_that_changes_meanwhile_is_named_and_not_cut_short(cluster,
     assert cluster.client().keys() == []
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("last", [f"7-{2**64 - 1}", f"{2**64 - 1}-{2**64 - 1}"])
 def test_a_stream_may_end_in_the_greatest_id(cluster: Server, real: redis.Redis, last: str) -> None:
     real.xadd("s", {"a": "b"}, id=last)

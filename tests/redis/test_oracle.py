@@ -227,6 +227,7 @@ def test_geo_searches_among_many_points_match_redis_in_order() -> None:
         theirs.close()
 
 
+@pytest.mark.processes
 @needs_server
 def test_scripts_do_what_they_do_in_a_real_redis() -> None:
     ours = Store()
@@ -239,6 +240,7 @@ def test_scripts_do_what_they_do_in_a_real_redis() -> None:
         theirs.close()
 
 
+@pytest.mark.processes
 @needs_server
 def test_error_precedence_matches_redis():
     ours = Store()
@@ -258,6 +260,7 @@ def test_blocking_commands_in_scripts_take_what_is_there() -> None:
     assert [ours.call(script, 2), ours.call(script, 2)] == [("*", [("$", b"l"), ("$", b"a")]), ("$", None)]
 
 
+@pytest.mark.processes
 @needs_server
 def test_functions_do_what_they_do_in_a_real_redis() -> None:
     ours = Store()
@@ -281,6 +284,7 @@ def test_libraries_are_listed_with_their_functions_in_order() -> None:
     assert functions[2][2:] == [("$", b"description"), ("$", b"d"), ("$", b"flags"), ("*", [("+", b"no-writes")])]
 
 
+@pytest.mark.processes
 @needs_server
 def test_libraries_go_from_one_server_to_the_other() -> None:
     """What one has dumped, the other restores. Redis compresses what is repeated."""

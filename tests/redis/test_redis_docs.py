@@ -37,6 +37,7 @@ def test_the_page_says_why_tests_of_redis_py_fail():
     assert KNOWN.keys() <= DIFFERENT | UNKNOWN
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed: apt-get install redis-server")
 def test_the_page_has_every_command_of_redis():
     with running_server() as server:

@@ -20,6 +20,7 @@ class RecreatedStage(Stage):
         return super()._begin(index, start)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos"])
 @pytest.mark.parametrize("seed", range(6))
 def test_replicas_agree_on_the_files_epoch_despite_loss_and_restarts(name, seed):

@@ -62,6 +62,7 @@ def put(stage: Stage, client: Client, count: int, keep: Any = lambda flight: Tru
         assert isinstance(stage.results[handle], bytes)
 
 
+@pytest.mark.thorough
 def test_checkpoints_compact_the_log() -> None:
     stage, replicas, client = stage_of(3)
     put(stage, client, 8 * INTERVAL)
@@ -184,6 +185,7 @@ def test_a_download_goes_on_at_another_replica() -> None:
     assert r2.transfer.copied_from == SEVERAL, "any of them may have given it a damaged part"
 
 
+@pytest.mark.thorough
 def test_a_download_begins_again_if_nobody_has_the_rest() -> None:
     """The one who began to give it is silent, and the other has only a newer checkpoint by now."""
     stage, r2 = lagging()
@@ -318,6 +320,7 @@ def watched(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return uncommitted
 
 
+@pytest.mark.thorough
 def test_no_replica_keeps_entries_without_bound_for_one_that_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     """The log has to go on from the checkpoint that the other one is fetching, until that is too much."""
     stage, (r0, *_), client = stage_of(3)

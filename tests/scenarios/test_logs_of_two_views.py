@@ -42,6 +42,7 @@ def avoids_r4(flight):
     return 4 not in (flight.source, flight.destination)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("calls", range(12, 16))  # so that one checkpoint falls between the Prepare's entries
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 def test_prepare_of_the_old_leader_is_not_appended_to_a_checkpoint_of_a_later_view(protocol, calls):

@@ -408,6 +408,7 @@ def test_an_observer_goes_on_with_a_replica_that_answers() -> None:
     observed.follow(4, lambda flight: {flight.source, flight.destination} != cut_off)
 
 
+@pytest.mark.thorough
 def test_an_observer_replies_at_once_if_two_seconds_of_staleness_are_allowed() -> None:
     observed = Observed()
     observed.add(3)

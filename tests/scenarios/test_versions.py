@@ -336,6 +336,7 @@ def test_an_upgrade_that_fails_leaves_the_old_version_and_is_not_tried_again(nam
     assert [replica.view for replica in cluster.replicas] == views
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("code", [First, Second])
 def test_a_replica_that_starts_after_a_failed_upgrade_does_not_execute_it_again(code, durable):
@@ -548,6 +549,7 @@ def test_a_configuration_that_only_its_leader_has_is_rolled_back() -> None:
     assert len({replica.state.machine.snapshot() for replica in cluster.replicas}) == 1
 
 
+@pytest.mark.thorough
 def test_executing_a_configuration_earlier_than_others_is_not_divergence() -> None:
     """Of five, the leader and r4 have executed it. The leader dies, and the next one starts its view without the vote of r4."""
     cluster = Cluster("adaptive", n=5, durable=True)
@@ -607,6 +609,7 @@ def test_a_view_starts_with_one_configuration_at_most() -> None:
     assert [msgspec.msgpack.decode(entry.operations[0], type=Configuration) for entry in r0.state.log.entries(1)] == [Configuration(1, 11)]
 
 
+@pytest.mark.thorough
 def test_a_failed_upgrade_is_remembered_by_a_checkpoint() -> None:
     cluster = Cluster("adaptive", durable=True, limits=Limits(checkpoint_operations=3))
     for index in (2, 1, 0):
@@ -762,6 +765,7 @@ def test_later_code_does_not_repeat_the_upgrade_with_which_a_cluster_began(name,
     assert [replica.state.machine.service.total.value for replica in cluster.replicas] == [100 + calls] * 3
 
 
+@pytest.mark.thorough
 def test_replicas_whose_code_fails_with_other_texts_have_equal_checkpoints():
     """The text names a line, which moves with nearly every release."""
 

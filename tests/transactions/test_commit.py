@@ -35,6 +35,7 @@ def acted(world: World, steps: int) -> bool:
     return not all(client.is_over for client in world.clients)
 
 
+@pytest.mark.thorough
 def test_a_client_may_die_at_each_step() -> None:
     """The others go on, and find all of its writes or none."""
     for steps in count():
@@ -167,6 +168,7 @@ def test_a_dataclass_is_stored_with_the_defaults_that_only_its_class_has():
     assert draft._known("key", None) == [{"amount": 5, "kind": "refund"}]
 
 
+@pytest.mark.thorough
 def test_several_clients_may_begin_a_new_store_and_one_may_die() -> None:
     for steps in range(20):
         for dies in (False, True):

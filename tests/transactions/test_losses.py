@@ -571,6 +571,7 @@ def walk_while_empty(seed):
     assert all(len({number in lists[key] for key in keys}) == 1 for number, keys in written), seed
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 300), marks=pytest.mark.thorough)], ids=["some", "many"])
 def test_nothing_is_lost_while_a_group_is_empty_before_its_restore(seeds):
     for seed in seeds:

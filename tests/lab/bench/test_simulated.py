@@ -73,6 +73,7 @@ def test_lost_messages_lower_throughput() -> None:
     assert measured(spec_of(links=lossy))["throughput_ops_s"] < measured(spec_of())["throughput_ops_s"] / 2
 
 
+@pytest.mark.thorough
 def test_multicasts_that_are_held_back_make_replicas_differ() -> None:
     figures = measured(spec_of(sessions=16, links=msgspec.structs.replace(EXACT, reorder=0.01)))
     assert figures["reconciliations_per_s"] > 0

@@ -15,6 +15,7 @@ SMALL = ["explore", "--bounds", "clients=1,operations=1,timers=0"]
 GUIDED = ["explore", "--guided", "--seed", "3", "--bounds", "operations=4,timers=12,views=9"]
 
 
+@pytest.mark.thorough
 def test_one_json_object(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*SMALL, "--json"]) == 0
     printed = capsys.readouterr()

@@ -87,6 +87,7 @@ def test_report_is_self_contained(html: str) -> None:
     assert "url(h" not in html
 
 
+@pytest.mark.thorough
 def test_links_resolve_and_ids_are_unique(html: str) -> None:
     reader = read(html)
     assert len(set(reader.ids)) == len(reader.ids)
@@ -96,6 +97,7 @@ def test_links_resolve_and_ids_are_unique(html: str) -> None:
         assert names in reader.ids
 
 
+@pytest.mark.thorough
 def test_report_has_claims_with_verdicts_reasons_and_rules(html: str) -> None:
     assert "“It is fast.”" in html
     assert 'It is small. <span class="soft">(in our words)</span>' in html

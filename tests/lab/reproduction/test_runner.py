@@ -81,6 +81,7 @@ def test_a_failed_point_is_reported_and_tried_again(tmp_path: Path) -> None:
     assert len(run(tmp_path, bad)[0].jobs) == len(plan.jobs) == 1
 
 
+@pytest.mark.thorough
 def test_a_line_that_was_cut_short_is_run_again(tmp_path: Path) -> None:
     run(tmp_path)
     path = tmp_path / FILE_NAME

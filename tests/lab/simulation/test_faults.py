@@ -367,6 +367,7 @@ def test_slow_disk() -> None:
     assert max(Stricter("slow_disk").journeys()) > 400_000
 
 
+@pytest.mark.thorough
 def test_clock_drift() -> None:
     run = Stricter("clock_drift")
     spans = [span for silences in run.silences().values() for span in silences]

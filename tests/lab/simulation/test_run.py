@@ -368,6 +368,7 @@ def test_newer_code_is_rolled_out() -> None:
     assert {metrics["version"] for metrics in result.metrics} == {2}
 
 
+@pytest.mark.thorough
 def test_a_run_crosses_the_rise_of_the_cluster_version() -> None:
     strengths = {"cluster_upgrade": Strength(5)}
     spec = msgspec.structs.replace(RESTARTS, service=KEY_VALUE_STORE, faults=tuple(strengths), strengths=strengths)
@@ -494,6 +495,7 @@ def test_the_history_is_checked_at_the_end() -> None:
     assert (unchecked.violation, unchecked.history) == (None, None)
 
 
+@pytest.mark.thorough
 def test_the_order_of_the_log_decides_a_history_without_a_search(monkeypatch):
     monkeypatch.delattr("stretto.lab.simulation.run.check")
     spec = SimulationSpec(

@@ -29,6 +29,7 @@ def test_a_root_that_sends_a_copy_back_to_the_port_of_arrival() -> None:
     ]
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(shutil.which("ovs-ofctl") is None, reason="needs ovs-ofctl (on Debian in openvswitch-common)")
 @pytest.mark.parametrize("design", DESIGNS)
 def test_ovs_ofctl_reads_all_flows(design: str, tmp_path: Path) -> None:

@@ -38,6 +38,7 @@ def verdict_of(*calls: tuple[int, str, int, int | None, Any]) -> str:
     return check_steps(register(*calls), CasRegister()).verdict
 
 
+@pytest.mark.thorough
 @given(st.integers(0, 2**32))
 def test_small_histories_against_every_order(seed: int) -> None:
     steps = small_history(Random(seed))
@@ -54,6 +55,7 @@ def test_small_histories_have_both_verdicts() -> None:
     assert 20 < verdicts.count(NOT_LINEARIZABLE) < 280
 
 
+@pytest.mark.thorough
 @given(st.integers(0, 2**32))
 @example(48505)  # the result of the last one to return leaves no place for another one
 def test_the_reported_steps_fail_alone_and_the_reported_order_is_allowed(seed: int) -> None:

@@ -84,6 +84,7 @@ def test_dumps_are_interchangeable_with_redis(most):
         connection.close()
 
 
+@pytest.mark.processes
 @needs_server
 def test_an_element_whose_size_just_fits_two_bytes_does_not_end_its_list():
     store, items = Store(), [b"first", b"x" * 16_378, b"last"]

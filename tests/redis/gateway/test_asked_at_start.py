@@ -64,6 +64,7 @@ def server(tmp_path_factory):
         yield made
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed: apt-get install redis-server")
 def test_replies_are_those_of_a_real_redis(server):
     with running_server() as real:

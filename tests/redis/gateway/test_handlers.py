@@ -42,6 +42,7 @@ COMMANDS = (
 )
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed: apt-get install redis-server")
 def test_gateway_replies_match_a_real_redis(tmp_path: Path) -> None:
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as gateway, running_server() as server:

@@ -85,6 +85,7 @@ def run(machine, calls, client=99):
     return *execute(machine, request, 1234, configuration, lambda *pair: large.append(pair)), large
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_results_state_and_undo_match_single_execution(seed):
     calls = Random(seed).sample(CALLS, len(CALLS))

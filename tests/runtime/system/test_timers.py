@@ -75,6 +75,7 @@ def test_setting_a_timer_again_replaces_it() -> None:
         assert settings[name] <= at < settings[name] + 2_000 * MS, name
 
 
+@pytest.mark.thorough
 def test_a_timer_that_is_always_set_again_does_not_fire_and_adds_no_loop_entries() -> None:
     async def scenario(timers: Timers, fired: Fired) -> None:
         loop = asyncio.get_running_loop()
