@@ -5,7 +5,7 @@ PYTHON := $(or $(PYTHON),$(firstword $(foreach each,python3 /usr/bin/python3,$(s
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/installed
-CODE := src tests $(wildcard examples)
+CODE := src spec tests $(wildcard examples)
 SCRIPTS := setup.py docs/conf.py docs/reference.py $(wildcard .ci/*.py)
 # The tests that must cover the packages named in pyproject.toml, under [tool.coverage.run], by themselves.
 COVERING := $(wildcard $(addprefix tests/,core services replication protocols scenarios/test_*.py storage))
@@ -22,7 +22,7 @@ QUICK := not thorough and (smoke or not processes)
 RELEASE := release and thorough
 MEMORY_TESTS := tests/runtime/test_memory_errors.py
 
-.PHONY: demo test test-thorough test-processes test-release test-extensions release-check lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
+.PHONY: demo test test-thorough test-processes test-release test-extensions release-check lint docs coverage dist-check fuzz-bytes fuzz-http spec setup clean
 
 demo: $(BIN)/stretto
 	$(BIN)/stretto demo
@@ -52,7 +52,7 @@ lint: setup
 	$(BIN)/ruff format --check $(CODE) $(SCRIPTS)
 	$(BIN)/lint-imports --no-logo --no-cache
 	$(BIN)/mypy
-	$(BIN)/codespell src tests examples docs deploy *.md .ci
+	$(BIN)/codespell src spec tests examples docs deploy *.md .ci
 
 # Looks for bytes on which a replica with keys fails, for that many seconds, guided by coverage. The corpus stays in build/corpus.
 SECONDS ?= 600
@@ -66,6 +66,10 @@ SEED ?= 1
 fuzz-http: setup
 	$(INSTALL) schemathesis==4.32.5
 	$(BIN)/python tests/gateway/fuzz_http.py $(SECONDS) $(SEED)
+
+# Checks the TLA+ specification, and the simulator's runs against it. TLA2TOOLS names the model checker's jar.
+spec: setup
+	$(BIN)/python spec/check.py $(OPTIONS)
 
 docs: setup
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going -d docs/_build/doctrees docs docs/_build/html

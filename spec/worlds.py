@@ -1,0 +1,79 @@
+"""The bounds within which TLC searches the specification, and the weakened rules that it must refute."""
+
+from dataclasses import dataclass, replace
+
+
+@dataclass(frozen=True)
+class World:
+    """The constants of Bounded.tla."""
+
+    replicas: int
+    requests: int
+    views: int = 2
+    """At most three, each with another leader."""
+    serving: int = 1
+    """How many of the views have normal operation: all, or all but the last."""
+    commits: bool = False
+    crash: bool = False
+    read: bool = False
+    partitioned: bool = False
+    adaptive: bool = True
+    override: str = ""
+
+    def configuration(self) -> str:
+        """The text of TLC's configuration file."""
+        flags = {"HasCommits": self.commits, "HasRead": self.read, "IsAdaptive": self.adaptive}
+        return f"""
+            INIT Init NEXT BoundedNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
+            INVARIANTS Agreement Durability AtMostOnce LinearizableReads
+            {"CONSTRAINT Partitioned" if self.partitioned else ""}
+            {"VIEW Relevant" if self.adaptive and not self.commits and not self.crash else ""}
+            CONSTANTS
+                Replica = {{{", ".join(f"r{index}" for index in range(self.replicas))}}}
+                Request = {{{", ".join("abcdef"[: self.requests])}}}
+                Leader <- LeaderOf L0 = r0 L1 = r1 L2 = r2
+                MaxView = {self.views - 1} LastServing = {self.serving - 1} MaxIncarnation = {int(self.crash)}
+                {" ".join(f"{name} = {str(value).upper()}" for name, value in flags.items())}
+                {self.override}
+        """
+
+
+WORLDS = {
+    "three": World(3, 2, commits=True),
+    "five": World(5, 2),
+    "three-views": World(3, 2, views=3, serving=2),
+    "recovery": World(3, 1, views=3, serving=2, crash=True),
+    "read": World(3, 1, serving=2, commits=True, read=True),
+    "partition": World(5, 2, serving=2, commits=True, partitioned=True),
+    "speculative-three": World(3, 2, commits=True, adaptive=False),
+    "speculative-five": World(5, 2, adaptive=False),
+    "speculative-recovery": World(3, 1, views=3, serving=2, crash=True, adaptive=False),
+    "speculative-read": World(3, 1, serving=2, commits=True, read=True, adaptive=False),
+}
+
+WEAKENED = {
+    name: replace(WORLDS[world], override=override)
+    for name, world, override in (
+        ("small-superquorum", "five", "Superquorum <- SmallSuperquorum"),
+        ("fast-without-leader", "five", "IsFast <- FastWithoutLeader"),
+        ("small-slow-quorum", "three", "IsSlow <- MinoritySuffices"),
+        ("small-commit-quorum", "three", "IsCommit <- MinoritySuffices"),
+        ("read-of-unmatched-majority", "read", "IsRead <- UnmatchedRead"),
+        ("read-of-matched-minority", "read", "IsRead <- MinorityRead"),
+        ("read-matched-too-early", "read", "QueryReply <- AlwaysMatched"),
+        ("prepare-truncates", "three", "Adopted <- Truncated"),
+        ("prepare-unchecked", "partition", "Continues <- Unchecked"),
+        ("small-support", "five", "MergeSupport <- SmallSupport"),
+        ("large-support", "three", "MergeSupport <- LargeSupport"),
+        ("merge-without-matched", "three", "Kept <- OnlySupported"),
+        ("merge-without-support", "three", "Kept <- MatchedPrefix"),
+        ("support-beats-matched", "five", "Kept <- LongerOfBoth"),
+        ("merge-of-all-views", "three-views", "Latest <- AllVotes"),
+        ("recovers-in-any-view", "recovery", "Admits <- Unchecked"),
+        ("admitted-by-one-voter", "recovery", "Admitted <- KnownToAny"),
+        ("vote-outlives-state", "recovery", "IsCurrent <- Unchecked"),
+        ("speculative-small-superquorum", "speculative-three", "Superquorum <- SmallSuperquorum"),
+        ("speculative-merge-without-minimum", "speculative-recovery", "Kept <- OnlySupported"),
+    )
+}
+"""Each is a safe world with one rule replaced, so only that rule can cause the violation."""
