@@ -62,7 +62,7 @@ class LazyRecords(Sequence[Any]):
         return self._read()
 
     def __reversed__(self) -> Iterator[Any]:
-        return reversed(list(self))
+        yield from reversed(list(self))
 
     def __getitem__(self, index: int | slice) -> Any:
         return list(self)[index] if isinstance(index, slice) else next(islice(self, range(self._length)[index], None))
