@@ -54,7 +54,7 @@ FOLLOWED = "what a checkpoint knows of the entries after it, and keeps while it 
 ARRIVED = "follows from the place up to which a checkpoint has come, or was read"
 CONSTANT = "never changes after the node was built, and is the same in all its states"
 
-NEWS = "empty between two calls"
+WITHIN_A_CALL = "empty between two calls"
 
 EPOCH = "changes only with the members, and all states that a search compares are of one epoch"
 
@@ -207,7 +207,7 @@ NOT_IN_SNAPSHOT = {
     "Log._entries": HASHED,
     "Log.last_hash": HASHED,
     "Effects.results": HASHED,
-    "ReplicatedState.life": "`Group.life`",
+    "ReplicatedState.cluster_id": "`Group.cluster_id`",
     "Effects.session_undos": HASHED,
     "Effects.times": HASHED,
     "ReplicatedState.operations": HASHED,
@@ -233,9 +233,9 @@ NOT_IN_SNAPSHOT = {
     "ReplicatedState._streaming": CONSTANT,
     "ReplicatedState._due": "only a lower bound, which is computed again",
     "ReplicatedState.on_checkpoint": "for observers",
-    **dict.fromkeys(("ReplicatedState.has_batch", "Shared.wish"), NEWS),
+    **dict.fromkeys(("ReplicatedState.has_batch", "Shared.view_request"), WITHIN_A_CALL),
     **{
-        f"CommitBatch.{name}": NEWS
+        f"CommitBatch.{name}": WITHIN_A_CALL
         for name in ("installed", "events", "newer_version", "newer_cluster_version", "configured", "skipped", "checkpoint")
     },
     "Effects.outcomes": "computed from the results when it is asked for",

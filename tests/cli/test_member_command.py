@@ -31,7 +31,7 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership
 from stretto.replication.clients.admin import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
-from stretto.runtime.admin.discovery import Discovery, life_in_earlier_epoch, members_to_follow, present_members
+from stretto.runtime.admin.discovery import Discovery, cluster_id_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.admin.status import deposed_leaders
@@ -431,7 +431,7 @@ def test_later_members_are_followed_unless_a_majority_serves_a_deliberately_recr
 
 
 @pytest.mark.parametrize(
-    ("life", "peers", "follows"),
+    ("cluster_id", "peers", "follows"),
     [
         (b"former", "serves serves", False),
         (b"former", "serves silent", False),
@@ -442,10 +442,10 @@ def test_later_members_are_followed_unless_a_majority_serves_a_deliberately_recr
         (b"present", "empty empty", True),
     ],
 )
-def test_empty_member_follows_no_unknown_sender_while_a_peer_may_have_another_cluster_id(monkeypatch, life, peers, follows):
+def test_empty_member_follows_no_unknown_sender_while_a_peer_may_have_another_cluster_id(monkeypatch, cluster_id, peers, follows):
     """The unknown sender is a member from before a restore, whose machine was down then."""
     config, followed, stranger = parse(tomllib.loads(TABLES)), [], 1 << 16
-    later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
+    later = Membership(1, config.cluster_digest(), cluster_id, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
     told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}}
     first, third = map(told.get, peers.split())
     monkeypatch.setattr("stretto.runtime.admin.discovery.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
@@ -501,7 +501,7 @@ def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch
     replies = {index: {"status": status, "epoch": 0, "life": "aa"} for index, status in enumerate(statuses.split())}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: replies.get(index))
     config = msgspec.structs.replace(parse(tomllib.loads(TABLES)), epoch=Epoch(1, "0123456789abcdef"))
-    assert bool(life_in_earlier_epoch(config)) == has_begun_anew
+    assert bool(cluster_id_in_earlier_epoch(config)) == has_begun_anew
 
 
 @pytest.mark.thorough
@@ -915,13 +915,13 @@ def test_refusal_is_not_final_after_a_request_without_a_reply(monkeypatch, tmp_p
         member_command._change(tmp_path / "cluster.toml", config, config.places[:1], (), 60, False)
 
 
-@pytest.mark.parametrize(("life", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])
-def test_observer_of_a_previous_cluster_is_not_added(monkeypatch, life, said):
+@pytest.mark.parametrize(("cluster_id", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])
+def test_observer_of_a_previous_cluster_is_not_added(monkeypatch, cluster_id, said):
     """It was paused during a restore, and replies only when the leader has been asked once."""
     config, asked = parse(tomllib.loads(TABLES)), []
 
     def metrics_of(own, *_):
-        return {"life": life if own.places == (("e", 5),) else "aa"} if asked else None
+        return {"life": cluster_id if own.places == (("e", 5),) else "aa"} if asked else None
 
     async def replies(*_):
         asked.append(True)

@@ -39,7 +39,7 @@ MEMBERS = Membership(1, CONFIG.cluster_digest(), cluster_id_of(FIRST.first), CON
 
 def new_state(cluster_id):
     state = ReplicatedState.at_first(service(CONFIG.service)(), CONFIG.limits)
-    state.begin_life(cluster_id)
+    state.set_cluster_id(cluster_id)
     return state
 
 

@@ -18,7 +18,7 @@ STEP_NS = 20_000_000
 class World:
     def __init__(self, clients=1):
         self.state = SimpleNamespace(committed=1, events=[])
-        self.group = SimpleNamespace(successor=None, life=b"life", leader=0)
+        self.group = SimpleNamespace(successor=None, cluster_id=b"life", leader=0)
         self.ports = {address: RecordingPort(address) for address in range(3 + clients)}
         shared = {"config": CONFIG, "group": self.group, "state": self.state, "pending": None}
         self.replicas = [Events(SimpleNamespace(port=self.ports[index], **shared), list, int) for index in range(3)]

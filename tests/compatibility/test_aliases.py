@@ -1,5 +1,7 @@
 """Public names that were replaced keep working, without a warning."""
 
+from unittest.mock import Mock
+
 import pytest
 
 import stretto
@@ -7,6 +9,8 @@ from stretto.apps.kv import KeyValueStore
 from stretto.batteries.locks import Locks, hold
 from stretto.cli.main import run
 from stretto.core import node
+from stretto.replication.part import ViewRequest, Wish
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.transactions import AsyncStore, Store
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
@@ -43,3 +47,10 @@ def test_weather_is_an_alias_of_degrade(option, capsys):
 
 def test_follower_is_an_alias_of_membership_listener():
     assert node.Follower is node.MembershipListener
+
+
+def test_former_names_of_the_replication_core_are_aliases():
+    state = ReplicatedState(Mock(spec=["snapshot"]), 10, 100)
+    state.begin_life(life=b"cluster")
+    assert state.life == state.cluster_id == state.log.hash_at(0) == b"cluster"
+    assert (state.take_news, Wish) == (state.take_batch, ViewRequest)

@@ -97,20 +97,20 @@ def cluster(request, tmp_path):
 
 def test_a_cluster_in_memory_upgrades_through_the_disk(cluster, old):
     cluster.start_all(old, "--bootstrap")
-    _, life = cluster.increment(old)
-    assert life
+    _, cluster_tag = cluster.increment(old)
+    assert cluster_tag
 
     cluster.configure(durability="disk")
     for index in REPLICAS:
         cluster.stop(index)
         cluster.start(index, old)
         cluster.wait_until_healthy(old)
-    assert cluster.increment(old) == (2, life)
+    assert cluster.increment(old) == (2, cluster_tag)
 
     for index in REPLICAS:
         cluster.stop(index)
     cluster.start_all(ROOT)
-    assert cluster.increment(ROOT) == (3, life)
+    assert cluster.increment(ROOT) == (3, cluster_tag)
 
     cluster.configure(durability="memory")
     for index in REPLICAS:
@@ -118,14 +118,14 @@ def test_a_cluster_in_memory_upgrades_through_the_disk(cluster, old):
         shutil.rmtree(cluster.directory / f"{index}.data")
         cluster.start(index, ROOT)
         cluster.wait_until_healthy(ROOT)
-    assert cluster.increment(ROOT) == (4, life)
+    assert cluster.increment(ROOT) == (4, cluster_tag)
 
 
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_a_single_upgraded_replica_is_never_ready_and_the_others_serve(cluster, old, durability):
     cluster.configure(durability=durability)
     cluster.start_all(old, "--bootstrap")
-    _, life = cluster.increment(old)
+    _, cluster_tag = cluster.increment(old)
     cluster.stop(0)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(f"\0{cluster.config.name}")
@@ -135,7 +135,7 @@ def test_a_single_upgraded_replica_is_never_ready_and_the_others_serve(cluster, 
     with pytest.raises(HTTPError, match="503") as refusal:
         urlopen(f"http://127.0.0.1:{cluster.config.replicas[0].port + 1}/readyz")
     refusal.value.close()
-    assert cluster.increment(old) == (2, life)
+    assert cluster.increment(old) == (2, cluster_tag)
     status = cluster.run(ROOT, "-m", "stretto", "status")
     assert status.returncode == 1
     assert MISMATCH in status.stdout + status.stderr

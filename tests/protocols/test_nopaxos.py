@@ -115,7 +115,7 @@ def test_a_sequencer_stamps_for_the_highest_view_that_asked_and_counts_from_one(
     sequencer.on_message(CLIENT_BASE, call)
     assert stage.waiting(Stamped) == []
     for leader, view, opened, number in ((1, 4, True, 1), (0, 4, False, 2), (0, 3, False, 3), (1, 4, True, 4), (2, 5, True, 1)):
-        sequencer.on_message(leader, OpenSession(view, stage.replicas[0].group.life))
+        sequencer.on_message(leader, OpenSession(view, stage.replicas[0].group.cluster_id))
         assert [cast(SessionOpened, flight.message).view for flight in stage.waiting(SessionOpened)] == [view] * opened
         stage.lose()
         sequencer.on_message(CLIENT_BASE, call)
@@ -134,7 +134,7 @@ def test_a_leader_that_asks_again_for_its_session_gets_a_heartbeat():
     stage = Stage(NOPAXOS, 3, NullMachine)
     for signs in (0, 3):
         stage.lose()
-        stage.nodes[3].on_message(0, OpenSession(30, stage.replicas[0].group.life))
+        stage.nodes[3].on_message(0, OpenSession(30, stage.replicas[0].group.cluster_id))
         assert len(stage.waiting(SequencerAlive)) == signs
 
 
@@ -149,6 +149,6 @@ def test_a_late_session_of_a_previous_cluster_delays_no_call():
 
 def test_a_sequencer_reuses_no_number_when_cluster_ids_alternate():
     stage = Stage(NOPAXOS, 3, NullMachine)
-    for life in (b"a", b"b", b"a"):
-        stage.nodes[4].on_message(0, OpenSession(0, life))
+    for cluster_id in (b"a", b"b", b"a"):
+        stage.nodes[4].on_message(0, OpenSession(0, cluster_id))
     assert len({flight.message for flight in stage.waiting(SessionOpened)}) == 3

@@ -176,7 +176,9 @@ def test_a_replica_that_is_not_in_service_takes_no_part(status: Status) -> None:
     learned = ["learn"] if status is Status.RECOVERING else "not in service"
     for message in (PrepareOk(known, VIEW, 1, 0, False), Suspect(known, VIEW + 3), StartViewChange(known, VIEW + 3)):
         assert gate.take(2, message) == learned
-    assert gate.take(2, Fetch(1, 2)) == gate.take(2, Entries(1, [], gate.group.life)) == ["handle"]  # the handler answers only a rescue
+    assert (
+        gate.take(2, Fetch(1, 2)) == gate.take(2, Entries(1, [], gate.group.cluster_id)) == ["handle"]
+    )  # the handler answers only a rescue
     assert (gate.take(2, BootstrapReply(1, KNOWN, KNOWN, b"")) == ["handle"]) == (status is Status.BOOTSTRAPPING)
 
 

@@ -112,8 +112,8 @@ def survivor(entries, checkpoint, committed):
     summary = reduce(chain, entries[:checkpoint], bytes(16))
     start = [FirstCheckpoint(checkpoint, summary, encode([[], b""]))] if checkpoint else []
     records = converted([FirstKnown((1, 2, 3)), ENTERED, *start, *entries[checkpoint:], Committed(committed)], CLUSTER, 1)
-    life = cluster_id_of(records[0].first)
-    return Survivor((), of(Committed, records)[0].position, 0, log_of(life, records)).before_conversion(life)
+    cluster_id = cluster_id_of(records[0].first)
+    return Survivor((), of(Committed, records)[0].position, 0, log_of(cluster_id, records)).before_conversion(cluster_id)
 
 
 @pytest.mark.parametrize("checkpoint", [0, 1, 2])
@@ -140,7 +140,7 @@ def test_a_write_with_a_large_result_is_kept(start):
     log = [*checkpoints, request(0, 99, b""), request(start + 1, 1, encode(["export"])), Committed(start + 2)]
     records = converted([FirstKnown((1, 2, 3)), ENTERED, *log], CLUSTER._replace(is_service=True), 1)
     state = ReplicatedState.at_first(ServiceMachine(Exports), Limits())
-    state.begin_life(cluster_id_of(records[0].first))
+    state.set_cluster_id(cluster_id_of(records[0].first))
     for record in of(StoredChunk | Request | Committed, records):
         state.replay(record)
     assert (state.machine.service.made.value, state.committed) == (8, state.log.last)

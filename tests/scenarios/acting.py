@@ -36,7 +36,7 @@ def later(replica: Replica, *members: int) -> tuple[int, ...]:
     """The incarnations that a replica knows, but with a later start of these members."""
     group = replica.group
     return tuple(
-        new_incarnation(start_number(incarnation) + 1, group.life, 0) if member in members else incarnation
+        new_incarnation(start_number(incarnation) + 1, group.cluster_id, 0) if member in members else incarnation
         for member, incarnation in enumerate(group.incarnations)
     )
 

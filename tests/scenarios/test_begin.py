@@ -143,7 +143,7 @@ def test_the_observation_period_of_a_member_restarts_with_the_member():
 
 def test_an_existing_identity_requires_the_lost_flag():
     stage = Stage(ADAPTIVE, 3, NullMachine)
-    first, life = stage.replicas[0].group.first, stage.replicas[0].group.life
+    first, cluster_id = stage.replicas[0].group.first, stage.replicas[0].group.cluster_id
     made_new(stage, 0, start=Start(first=first))
     made_new(stage, 1, 2, start=FLAG)
     stage.lose()
@@ -154,7 +154,7 @@ def test_an_existing_identity_requires_the_lost_flag():
     operator(stage, lost=True)
     stage.run(200 * MS)
     assert statuses(stage) == [SERVING] * 3
-    assert stage.replicas[0].group.life != life
+    assert stage.replicas[0].group.cluster_id != cluster_id
 
 
 @pytest.mark.parametrize("flagged", [2, 3])
@@ -192,7 +192,7 @@ def test_a_bootstrap_that_cannot_complete_is_restarted(durable):
     stage = blank(durable=durable)
     node = operator(stage)
     stage.settle(lambda flight: not isinstance(flight.message, BootstrapReply) or flight.destination == 0)
-    assert (bool(node.server_nonces), [bool(replica.group.life) for replica in stage.replicas]) == (True, [True, False, False])
+    assert (bool(node.server_nonces), [bool(replica.group.cluster_id) for replica in stage.replicas]) == (True, [True, False, False])
     made_new(stage, 1, 2)
     stage.run(300 * MS)
     assert SERVING not in statuses(stage)
@@ -312,7 +312,7 @@ def test_a_service_hears_once_that_it_was_restored():
             times.append(time_ns)
 
     state = ReplicatedState(Restorable(), 10, 10)
-    state.begin_life(bytes(16))
+    state.set_cluster_id(bytes(16))
     state.begin_with(b"life", ())
     assert times == [0]
 
@@ -346,7 +346,7 @@ def test_no_replacement_bootstraps_a_cluster_without_an_operator(seed):
     """Machines are replaced in any number, the network is cut, and messages come late and again."""
     random = Random(seed)
     stage = blank(durable=seed % 2 == 1)
-    operators, lives, old = [], set(), []
+    operators, cluster_ids, old = [], set(), []
     for _ in range(25):
         kind = random.random()
         if kind < 0.3:
@@ -361,8 +361,8 @@ def test_no_replacement_bootstraps_a_cluster_without_an_operator(seed):
         stage.run(random.choice([0, 5, 60]) * MS, without(random.choice([0, 1, 2, None, None, None])))
         for index in set(range(3)) - stage.nodes.keys():  # a supervisor
             stage.restart(index)
-        lives |= {replica.group.life for replica in stage.replicas if replica.group.in_service}
-        assert len(lives) <= sum(bool(node.server_nonces) for node in operators)
+        cluster_ids |= {replica.group.cluster_id for replica in stage.replicas if replica.group.in_service}
+        assert len(cluster_ids) <= sum(bool(node.server_nonces) for node in operators)
 
 
 def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_command_line():

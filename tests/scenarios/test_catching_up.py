@@ -97,7 +97,7 @@ def test_a_long_repair_executes_no_entries_that_continue_another_log():
     cluster.put(20, without_2)
     cluster.repair(without_2)
     leader, _, follower = cluster.replicas
-    follower.on_message(0, Entries(1, leader.state.log.entries(1, 10), leader.group.life, leader.state.log.hash_at(11)))
+    follower.on_message(0, Entries(1, leader.state.log.entries(1, 10), leader.group.cluster_id, leader.state.log.hash_at(11)))
     assert follower.state.log.last == 0
 
 

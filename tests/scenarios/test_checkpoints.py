@@ -404,7 +404,7 @@ def test_senseless_requests_for_checkpoints_are_ignored() -> None:
     put(stage, client, 3 * INTERVAL)
     r0.on_message(1, Fetch(r0.state.committed + 1, r0.state.committed + 5))
     r0.on_message(1, Fetch(5, 4))
-    r0.on_message(1, CheckpointChunk(1, b"", 0, b"", None, 0, b"x", r0.group.life))
+    r0.on_message(1, CheckpointChunk(1, b"", 0, b"", None, 0, b"x", r0.group.cluster_id))
     assert r0.state.checkpoint is not None
     for place in (b"x", b"\xc1", msgspec.msgpack.encode((-1, b"")), msgspec.msgpack.encode((256, b"x"))):
         r0.on_message(1, FetchCheckpoint(r0.state.checkpoint.position, r0.state.checkpoint.hash, place, 40))

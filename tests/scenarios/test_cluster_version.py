@@ -98,7 +98,7 @@ def test_a_restored_cluster_keeps_the_version_of_its_backup(version):
     original = Cluster(initial=(version,) * 3)
     original.record()
     state = original.replicas[0].state
-    assert Cluster(initial=(2, 2, 2), backup=Backup(b"backup", state.life, state.records())).record() == [version, version]
+    assert Cluster(initial=(2, 2, 2), backup=Backup(b"backup", state.cluster_id, state.records())).record() == [version, version]
 
 
 def test_a_service_outside_a_cluster_has_the_newest_version():

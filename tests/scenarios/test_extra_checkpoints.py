@@ -35,7 +35,9 @@ def write(stage, count, keep=lambda flight: True):
 def begin_backup(stage, source=0, address=BACKUP):
     records, state = [], stage.replicas[source].state
     port = stage._port(address)
-    stage.nodes[address] = Copying(port, stage.config, source, state.committed, records.clear, records.append, list, life=state.life)
+    stage.nodes[address] = Copying(
+        port, stage.config, source, state.committed, records.clear, records.append, list, cluster_id=state.cluster_id
+    )
     return records
 
 

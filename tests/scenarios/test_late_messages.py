@@ -87,7 +87,7 @@ def observe(stage):
 def copy(stage):
     state, records = stage.replicas[0].state, []
     stage.nodes[OUTSIDE] = Copying(
-        stage._port(OUTSIDE), stage.config, 0, state.committed, records.clear, records.append, list, life=state.life
+        stage._port(OUTSIDE), stage.config, 0, state.committed, records.clear, records.append, list, cluster_id=state.cluster_id
     )
     return records
 
@@ -181,8 +181,8 @@ def test_nobody_follows_the_members_of_a_previous_cluster(node):
         stage.nodes[OUTSIDE] = Subscriber(stage._port(OUTSIDE), stage.config, (), None, b"", ignore_event, bool, ignore_event)
     address = client.port.address if node == "client" else OUTSIDE
     stage.run(50 * MS)
-    for life, is_followed in (bytes(16), False), (stage.replicas[0].group.life, True):
-        stage.nodes[address].on_message(0, NewEpoch(Membership(1, bytes(8), life, stage.config.places, (1, 1, 1), 0, 9, bytes(16))))
+    for cluster_id, is_followed in (bytes(16), False), (stage.replicas[0].group.cluster_id, True):
+        stage.nodes[address].on_message(0, NewEpoch(Membership(1, bytes(8), cluster_id, stage.config.places, (1, 1, 1), 0, 9, bytes(16))))
         assert (stage.ports[address].successor is not None) == is_followed
 
 
@@ -191,7 +191,7 @@ def test_a_client_does_not_go_back_to_members_that_it_has_left_behind(has_follow
     stage = cluster()
     add(stage, client := stage.client(), 1)
     stage.run(50 * MS)
-    late = Membership(1, bytes(8), stage.replicas[0].group.life, stage.config.places, (1, 1, 1), 0, 9, bytes(16))
+    late = Membership(1, bytes(8), stage.replicas[0].group.cluster_id, stage.config.places, (1, 1, 1), 0, 9, bytes(16))
     recreate_cluster(stage)
     if has_followed:
         client.follow(replace(late, epoch=2))
@@ -231,7 +231,7 @@ def test_a_call_whose_reply_comes_after_a_new_cluster_is_known_ends_with_a_reset
     stage = cluster()
     add(stage, client := stage.client(), 1)
     stage.run(50 * MS)
-    client._clock.progress = Progress(stage.replicas[0].group.life, 2)
+    client._clock.progress = Progress(stage.replicas[0].group.cluster_id, 2)
     call = add(stage, client, 1)
     late = []
     stage.settle(lambda flight: not isinstance(flight.message, Reply) or late.append(flight.message))

@@ -108,8 +108,8 @@ def test_restore_replays_refusals_and_drops_the_alarm():
     cluster.signal(1)
     assert cluster.refuses("put", b"new", b"value")
     restored = state.ReplicatedState.at_first(ServiceMachine(KeyValueStore), Limits())
-    restored.begin_life(bytes(16))
-    restored.begin_with(cluster.replicas[0].state.life, cluster.replicas[0].state.records())
+    restored.set_cluster_id(bytes(16))
+    restored.begin_with(cluster.replicas[0].state.cluster_id, cluster.replicas[0].state.records())
     assert restored.machine.service.items.keys() == [b"old"]
     assert restored.machine.execute(CODEC.encode("put", (b"new", b"")), 0, 0)[0] != OUT_OF_MEMORY
 

@@ -372,7 +372,7 @@ def test_a_sequencer_that_was_restarted_stamps_for_no_view_that_it_stamped_for()
     (client,) = open_sessions(stage, 1)
     stage.crash(3)
     stage.begin_sequencer(3)
-    stage.deliver_one(_sent(stage, 0, 3, OpenSession(0, stage.replicas[0].group.life)))
+    stage.deliver_one(_sent(stage, 0, 3, OpenSession(0, stage.replicas[0].group.cluster_id)))
     assert stage.deliver(SessionOpened) == 1
     last = [replica.state.log.last for replica in replicas]
     handle = stamp(stage, client, b"x")

@@ -192,8 +192,8 @@ class Observed:
         stage.nodes[FOLLOWER] = self.observer
 
     @property
-    def life(self) -> bytes:
-        return cast(Replica, self.stage.replicas[0]).group.life
+    def cluster_id(self) -> bytes:
+        return cast(Replica, self.stage.replicas[0]).group.cluster_id
 
     def follow(self, count: int, keep: Callable[[InFlight], bool] = lambda flight: True) -> None:
         """Make so many calls, one after the other, each of which the observer has to know of at once."""
@@ -282,7 +282,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
             chunks.append(chunk)
             take(msgspec.structs.replace(chunk, data=bytes(len(chunk.data))))
             take(chunk)
-            take(Entries(1, entries, observed.life))
+            take(Entries(1, entries, observed.cluster_id))
             take(chunk)
             if chunk.following is None:
                 take(chunks[0])
@@ -291,7 +291,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     observed.stage.run(500 * MS, disturb)
     assert len(chunks) > 5
     assert observed.read(0) == 25
-    observed.observer.on_message(0, Origin(0, observed.life, observed.observer.state.log.last_hash))
+    observed.observer.on_message(0, Origin(0, observed.cluster_id, observed.observer.state.log.last_hash))
     assert observed.read(0) == 25
     observed.observe()
     for chunk in chunks:  # they were for a previous process at this address
@@ -481,7 +481,7 @@ def test_an_observer_answers_nobody_before_it_knows_the_cluster() -> None:
     observed.observer.reads.on_message(PROGRAM, Subscribe(1, None, ()))
     ((_, reply),) = observed.own.take_sent()
     assert isinstance(reply, Published)
-    assert reply.life == observed.life
+    assert reply.life == observed.cluster_id
 
 
 def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for_now():

@@ -86,7 +86,7 @@ def test_an_observer_catches_up(stage):
 def test_a_backup_is_made(stage):
     done, target = [], stage.replicas[1].state.committed
     stage.nodes[OUTSIDE] = Copying(
-        stage._port(OUTSIDE), stage.config, 1, target, list, id, lambda: done.append(True), life=stage.replicas[0].group.life
+        stage._port(OUTSIDE), stage.config, 1, target, list, id, lambda: done.append(True), cluster_id=stage.replicas[0].group.cluster_id
     )
     fetch(stage, OUTSIDE)
     assert done

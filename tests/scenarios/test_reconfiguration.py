@@ -274,7 +274,7 @@ def test_the_first_view_of_an_epoch_starts_with_no_other_log_than_that_of_the_ep
     old = epochs.replica(places(0)[0])
     known = (*old.group.incarnations[:2], 7 << 41)
     digest = epochs.last.config.cluster_digest()
-    stage = NextStage(epochs.last, Membership(1, digest, old.group.life, tuple(places(0, 1, 3)), known, 2, 5, bytes(16)))
+    stage = NextStage(epochs.last, Membership(1, digest, old.group.cluster_id, tuple(places(0, 1, 3)), known, 2, 5, bytes(16)))
     leader = stage.enter(2, Start(membership=stage.membership, incarnation=known[2]))
     assert (leader.view, leader.group.is_leader, leader.group.status) == (2, True, Status.VIEW_CHANGE)
     stage.lose()
@@ -326,7 +326,7 @@ def test_a_replica_that_ended_an_epoch_for_a_silent_leader_does_not_wait_for_it(
         r1.view_change.start(r1.view + 1 - r1.group.leader, "scenario")
         stage.run(100 * MS)
     group, state = r1.group, r1.state
-    known = (1, stage.config.cluster_digest(), group.life, stage.config.places, group.incarnations)
+    known = (1, stage.config.cluster_digest(), group.cluster_id, stage.config.places, group.incarnations)
     membership = Membership(*known, 0, state.committed, state.log.hash_at(state.committed))
     if has_ended:
         state.membership = membership
@@ -354,7 +354,7 @@ def test_a_replica_that_has_left_the_first_view_of_an_epoch_before_it_had_the_st
     epochs.run(100 * MS)
     stage, r1 = epochs.last, epochs.replica(places(1)[0])
     group, state = r1.group, r1.state
-    known = (1, stage.config.cluster_digest(), group.life, stage.config.places, group.incarnations)
+    known = (1, stage.config.cluster_digest(), group.cluster_id, stage.config.places, group.incarnations)
     membership = Membership(*known, 0, state.committed, state.log.hash_at(state.committed))
     records = [*state.records(), EpochBegan(1, True), StartViewChange(group.incarnations, 4)]
     after = NextStage(stage, membership).enter(1, Start(membership=membership, incarnation=group.incarnation, records=records))
@@ -426,14 +426,22 @@ def test_only_a_rescue_copies_a_member_that_counts_as_lost(rescues: bool, checkp
     membership, previous = unheard_change(epochs)
     stage = epochs.stage_of(membership)
     r1 = stage.enter(1, Start(membership=membership, incarnation=membership.incarnations[1] + (1 << 40), former=previous))
-    done, records, life = [], [], membership.life
+    done, records, cluster_id = [], [], membership.life
     stage.nodes[OPERATOR] = Copying(
-        stage._port(OPERATOR), stage.config, 1, r1.state.log.last, records.clear, records.append, lambda: done.append(1), rescues, life=life
+        stage._port(OPERATOR),
+        stage.config,
+        1,
+        r1.state.log.last,
+        records.clear,
+        records.append,
+        lambda: done.append(1),
+        rescues,
+        cluster_id=cluster_id,
     )
     stage.run(1_000 * MS)
     assert r1.group.status is Status.LOST_STATE
     assert bool(done) == bool(records) == rescues
-    assert log_of(life, records).last == (membership.position if rescues else 0)
+    assert log_of(cluster_id, records).last == (membership.position if rescues else 0)
 
 
 def test_a_leader_that_has_ended_an_epoch_does_not_forget_it_in_a_power_cut() -> None:
@@ -657,7 +665,7 @@ def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_numb
     stage.run(500 * MS)
     assert r2.group.in_service
     leader = next(replica for replica in stage.replicas if replica.group.is_leader)
-    leader.group.learn((0, 0, new_incarnation(start_number(r2.group.incarnation) + number, r2.group.life, 2**RANDOM_BITS - 1)))
+    leader.group.learn((0, 0, new_incarnation(start_number(r2.group.incarnation) + number, r2.group.cluster_id, 2**RANDOM_BITS - 1)))
     other = 1 - leader.group.index
     epochs.wait_to_join(places(3)[0])
     epochs.wait_to_join(places(4)[0])

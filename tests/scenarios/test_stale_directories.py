@@ -231,7 +231,7 @@ def test_fetched_entries_are_no_evidence_of_amnesia() -> None:
     assert (r2.view, r2.group.ignored["a view without what is committed here"]) == (1, 1)
     assert not stage.waiting(Remember)
     r2.view_change.installing = lacking  # the committed entries came while it waited for others
-    r2.view_change.go_on(0)
+    r2.view_change.on_entries_fetched(0)
     assert r2.group.ignored["a view without what is committed here"] == 2
 
 
@@ -462,7 +462,7 @@ def test_a_replica_that_still_asks_when_the_members_change_asks_in_the_next_epoc
     group, state = leader.group, leader.state
     assert (r1.standing, r1.remembered) == (None, group.incarnations[1])
     assert leader.standing is not None
-    known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
+    known = (1, copies.stage.config.cluster_digest(), group.cluster_id, copies.stage.config.places, group.incarnations)
     stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
     copies.stage.crash(1)
     start = Start(membership=stage.membership, incarnation=r1.remembered, former=r1, written=60)
@@ -478,7 +478,7 @@ def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_cluster(monkey
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     group, state = copies.replicas[1].group, copies.replicas[1].state
-    known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
+    known = (1, copies.stage.config.cluster_digest(), group.cluster_id, copies.stage.config.places, group.incarnations)
     stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
     after = stage.enter(1, Start(membership=stage.membership, incarnation=group.incarnation, former=copies.replicas[1], written=60))
     for source in (0, 2):
@@ -520,7 +520,7 @@ def test_a_resuming_replica_takes_no_incarnation_into_the_next_epoch_whose_state
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     group, state = copies.replicas[1].group, copies.replicas[1].state
-    known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
+    known = (1, copies.stage.config.cluster_digest(), group.cluster_id, copies.stage.config.places, group.incarnations)
     stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
     start = Start(membership=stage.membership, incarnation=group.incarnation + has_lost_state, records=state.records(), written=60)
     after = stage.enter(1, start)
@@ -533,7 +533,9 @@ def test_metrics_name_the_next_members_only_when_the_end_of_the_epoch_is_on_the_
     with_numbers(monkeypatch, numbers)
     copies = Copies("adaptive")
     leader, config = copies.replicas[0], copies.stage.config
-    leader.state.membership = Membership(1, config.cluster_digest(), leader.group.life, config.places, leader.group.incarnations, 0, 1, b"")
+    leader.state.membership = Membership(
+        1, config.cluster_digest(), leader.group.cluster_id, config.places, leader.group.incarnations, 0, 1, b""
+    )
     assert leader.metrics()["membership"] is None
     leader.reconfiguration.tell()
     assert leader.metrics()["membership"] is None

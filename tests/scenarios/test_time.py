@@ -62,9 +62,9 @@ def test_a_client_that_stands_still_between_request_and_answer_asks_again():
     cluster.run(3)
     machine, outcomes = cluster.clients[0], []
     machine.submit(machine.node.call, b"", outcomes.append)
-    life = machine.hold()
+    incarnation = machine.hold()
     cluster.run(1.5)
-    machine.release(life)
+    machine.release(incarnation)
     cluster.run(0.1)
     assert float(outcomes[0]) == about(cluster.world.now_ns / SECOND)
 
@@ -80,11 +80,11 @@ def test_a_new_leader_goes_on_with_the_time_and_not_with_the_clocks():
 
 def test_a_new_leader_whose_virtual_machine_was_paused_takes_the_time_of_the_others():
     cluster = Cluster()
-    life = cluster.replicas[1].hold()
+    incarnation = cluster.replicas[1].hold()
     cluster.run(10)
     cluster.lifecycle.crash(cluster.replicas[0])
     cluster.replicas[1].take_back_time(10 * SECOND)
-    cluster.replicas[1].release(life)
+    cluster.replicas[1].release(incarnation)
     cluster.run(5)
     assert cluster.replicas[1].node.leader == 1
     assert cluster.ahead_s() == pytest.approx(0, abs=0.4)
@@ -123,10 +123,10 @@ def test_a_paused_leader_takes_the_time_of_a_follower_that_has_not_heard_it_for_
     cluster = Cluster()
     leader = cluster.replicas[0]
     cluster.lifecycle.crash(cluster.replicas[1])
-    life = leader.hold()
+    incarnation = leader.hold()
     cluster.run(4)
     leader.take_back_time(4 * SECOND)
-    leader.release(life)
+    leader.release(incarnation)
     cluster.run(1.5)
     assert cluster.ahead_s() == about(0)
 
@@ -137,13 +137,13 @@ def test_a_replica_whose_wall_clock_shows_a_pause_reports_no_time_until_others_c
     leader, follower, dead = cluster.replicas
     cluster.lifecycle.crash(dead)
     cluster.run(3)
-    life = follower.hold()
+    incarnation = follower.hold()
     cluster.suspend(leader, 8, notices=False)
     machine, outcomes = cluster.clients[0], []
     machine.submit(machine.node.call, b"", outcomes.append)
     called_s = cluster.world.now_ns / SECOND
     cluster.run(1.5)
-    follower.release(life)
+    follower.release(incarnation)
     cluster.run(2)
     assert float(outcomes[0]) >= called_s
 
@@ -152,14 +152,14 @@ def test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns(
     """The leader was paused, and its only follower has forgotten the time."""
     cluster = Cluster(durability="disk")
     leader, restarted, witness = cluster.replicas
-    life = witness.hold()
+    incarnation = witness.hold()
     cluster.lifecycle.crash(restarted)
     cluster.suspend(leader, 8, notices=False)
     cluster.lifecycle.restart(restarted)
     cluster.run(1)
     behind_s = cluster.ahead_s()
     assert behind_s < -7
-    witness.release(life)
+    witness.release(incarnation)
     cluster.run(3)
     assert cluster.ahead_s() == about(behind_s + 0.15)
 
@@ -185,12 +185,12 @@ def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it
     cluster = Cluster()
     cluster.set_clocks(-HOUR_S)
     cluster.run(3)
-    life = cluster.replicas[2].hold()
+    incarnation = cluster.replicas[2].hold()
     cluster.run(60)
     behind_s = cluster.ahead_s()
     with monkeypatch.context() as deaf:
         deaf.setattr(cluster.replicas[2].node.clock.keeper, "hear", lambda *_: None)
-        cluster.replicas[2].release(life)
+        cluster.replicas[2].release(incarnation)
         cluster.run(2)
     assert cluster.ahead_s() == about(behind_s - 0.1)
 
@@ -200,7 +200,7 @@ def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it
 def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, own_step_s, max_lost_s):
     """The leader dies, and the other follower forgets the time. A jump ahead would end leases early."""
     cluster = Cluster(durability="disk")
-    life = cluster.replicas[away].hold()
+    incarnation = cluster.replicas[away].hold()
     cluster.set_clocks(step_s)
     cluster.replicas[away].wall_offset_ns = own_step_s * SECOND
     cluster.run(60)
@@ -208,7 +208,7 @@ def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_misse
     for index in (0, 3 - away):
         cluster.lifecycle.crash(cluster.replicas[index])
     cluster.lifecycle.restart(cluster.replicas[3 - away])
-    cluster.replicas[away].release(life)
+    cluster.replicas[away].release(incarnation)
     cluster.run(3)
     assert -max_lost_s < cluster.ahead_s() - before_s < 0.2
 
@@ -219,13 +219,13 @@ def test_calls_go_on_at_once_when_all_machines_of_a_quiescent_cluster_have_slept
     cluster.call()
     cluster.run(5)
     machines = [*cluster.lifecycle.running(), *cluster.clients]
-    lives = [machine.hold() for machine in machines]
+    incarnations = [machine.hold() for machine in machines]
     cluster.run(60)
     for machine in machines:
         machine.take_back_time(60 * SECOND)
         machine.slept_ns += 60 * SECOND
-    for machine, life in zip(machines, lives, strict=True):
-        machine.release(life)
+    for machine, incarnation in zip(machines, incarnations, strict=True):
+        machine.release(incarnation)
     woke_ns = cluster.world.now_ns
     assert cluster.ahead_s() == about(0)
     assert cluster.world.now_ns - woke_ns < SECOND / 4
@@ -275,7 +275,10 @@ def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_
     cluster.set_clocks(-HOUR_S)
     cluster.call()
     cluster.run(30)
-    life, others = cluster.replicas[paused].hold(), [machine for machine in cluster.replicas if machine is not cluster.replicas[paused]]
+    incarnation, others = (
+        cluster.replicas[paused].hold(),
+        [machine for machine in cluster.replicas if machine is not cluster.replicas[paused]],
+    )
     for machine in others:
         cluster.lifecycle.crash(machine)
     for machine in others:
@@ -284,7 +287,7 @@ def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_
     behind_s = cluster.ahead_s(2)
     assert behind_s < -25
     cluster.run(paused_s)
-    cluster.replicas[paused].release(life)
+    cluster.replicas[paused].release(incarnation)
     for down in others:
         cluster.run(0.1)
         assert cluster.ahead_s() <= behind_s + 0.2
@@ -303,7 +306,7 @@ def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_n
     cluster.set_clocks(HOUR_S)
     cluster.call()
     *restarted, witness = cluster.replicas
-    life = witness.hold()
+    incarnation = witness.hold()
     for machine in restarted:
         cluster.lifecycle.crash(machine)
     for machine in restarted:
@@ -313,7 +316,7 @@ def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_n
     (leader,) = timed
     leader_cluster_id = leader.hold()
     cluster.run(4)
-    witness.release(life)
+    witness.release(incarnation)
     cluster.run(4)
     assert cluster.ahead_s() < 1
     cluster.run(idle_s)
@@ -326,7 +329,7 @@ def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_n
 def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_clocks_were_set_back_and_forth(away):
     cluster = Cluster()
     returning, staying = cluster.replicas[away], cluster.replicas[3 - away]
-    life = returning.hold()
+    incarnation = returning.hold()
     cluster.set_clocks(-HOUR_S)
     cluster.run(30)
     before_s = cluster.ahead_s()
@@ -334,7 +337,7 @@ def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_cl
     cluster.set_clocks(0)
     cluster.lifecycle.crash(cluster.replicas[0])
     cluster.run(10)
-    returning.release(life)
+    returning.release(incarnation)
     staying.release(staying_cluster_id)
     cluster.run(1)
     assert cluster.ahead_s() < before_s + 0.2
@@ -346,12 +349,12 @@ def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_cl
 def test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease(name, n, is_set_right):
     cluster, lost_ns = Cluster(name, n=n), 3 * SECOND // 2
     cluster.call(0)
-    lives = [machine.hold() for machine in cluster.replicas]
+    incarnations = [machine.hold() for machine in cluster.replicas]
     cluster.run(lost_ns / SECOND)
-    for machine, life in zip(cluster.replicas, lives, strict=True):
+    for machine, incarnation in zip(cluster.replicas, incarnations, strict=True):
         machine.take_back_time(lost_ns)
         machine.wall_offset_ns += lost_ns * is_set_right
-        machine.release(life)
+        machine.release(incarnation)
     assert cluster.gain_s(holder=1, rival=0) < 0.3
 
 
@@ -457,13 +460,13 @@ def test_a_call_that_one_replica_has_kept_from_a_previous_time_does_not_bring_th
         cluster.lifecycle.crash(machine)
     bystander.submit(bystander.node.call, b"", lambda outcome: None)
     cluster.run(0.01)
-    life = keeper.hold()
+    incarnation = keeper.hold()
     for machine in others:
         cluster.lifecycle.restart(machine)
     cluster.run(6)
     behind_s = cluster.ahead_s(2)
     assert behind_s < -25
-    keeper.release(life)
+    keeper.release(incarnation)
     cluster.run(together_s)
     cluster.lifecycle.crash(cluster.replicas[down])
     cluster.run(1)

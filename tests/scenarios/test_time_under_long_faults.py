@@ -50,9 +50,9 @@ class BusyCluster(Cluster):
             yield
             self.lifecycle.restart(replica)
         else:
-            life = replica.hold()
+            incarnation = replica.hold()
             yield
-            replica.release(life)
+            replica.release(incarnation)
         self.away.remove(replica)
 
     def check_leases(self):
@@ -220,7 +220,7 @@ def test_time_lost_in_leader_changes_does_not_come_back(monkeypatch):
     """The follower gets the time over a slow link. Then the leader restarts, and takes that time back over a quick one."""
     cluster = BusyCluster(durability="disk", timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=20_000))
     leader, follower, away = cluster.replicas
-    life = away.hold()
+    incarnation = away.hold()
     for _ in range(30):
         with cluster.links.delayed(leader, [follower], "out", 0.2):
             follower.node.clock._polls = 0  # so it asks often
@@ -233,6 +233,6 @@ def test_time_lost_in_leader_changes_does_not_come_back(monkeypatch):
     behind_s = cluster.ahead_s()
     assert behind_s < -4
     deafen(monkeypatch, [away], leader.address)
-    away.release(life)
+    away.release(incarnation)
     cluster.run(2)
     assert cluster.ahead_s() < behind_s + 0.2

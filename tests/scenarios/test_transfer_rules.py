@@ -28,7 +28,7 @@ def call(stage, client, count, keep=lambda flight: True):
 def test_entries_that_come_without_a_transfer_are_ignored():
     stage, _ = with_checkpoints()
     replica = stage.replicas[1]
-    replica.on_message(0, Entries(1, [], replica.group.life))
+    replica.on_message(0, Entries(1, [], replica.group.cluster_id))
     assert replica.group.ignored["entries that were not asked for"] == 1
 
 

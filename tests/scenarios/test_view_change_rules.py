@@ -373,7 +373,7 @@ def test_a_leader_merges_what_it_has_fetched_and_not_what_it_had_before() -> Non
     for voter in (1, 2):
         r4.on_message(voter, DoViewChange(known, 9, 0, position, summary, position, ()))
     assert stage.waiting(Fetch, source=4)
-    r4.on_message(1, Entries(position, [x], r4.group.life))
+    r4.on_message(1, Entries(position, [x], r4.group.cluster_id))
     assert r4.group.status is Status.NORMAL
     assert r4.state.log.entries(position) == [x, y]
 
@@ -412,7 +412,7 @@ def test_other_votes_are_merged_if_a_voter_loses_its_state_while_we_fetch() -> N
         r4.on_message(voter, DoViewChange(r4.group.incarnations, 4, 0, position, summary, position, ()))
     assert stage.waiting(Fetch, source=4)
     r4.group.learn(later(r4, 1))
-    r4.on_message(2, Entries(position, [x], r4.group.life))
+    r4.on_message(2, Entries(position, [x], r4.group.cluster_id))
     assert (r4.view, r4.group.status) == (4, Status.NORMAL)
 
 
@@ -561,7 +561,7 @@ def test_entries_that_are_not_the_committed_ones_are_fetched_from_another() -> N
     stage.lose()
     right = cast(Entries, flight.message)
     wrong = [msgspec.structs.replace(entry, operations=(b"?",)) for entry in right.entries]
-    r1.on_message(0, Entries(right.first, wrong, r1.group.life))
+    r1.on_message(0, Entries(right.first, wrong, r1.group.cluster_id))
     assert not r1.group.accepting
     stage.lose()
     stage.fire(1, "fetch")

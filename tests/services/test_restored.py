@@ -50,7 +50,7 @@ class Paintings(Service):
 
 def begun_with_backup(service, cluster_id=b"new life"):
     state = ReplicatedState.at_first(ServiceMachine(service), Limits())
-    state.begin_life(cluster_id)
+    state.set_cluster_id(cluster_id)
     state.begin_with(b"former life", [])
     return state
 

@@ -69,14 +69,14 @@ class Cluster:
 
     def suspend(self, machine, seconds, *, notices):
         """Let a machine stand still. `notices`: whether its boot clock goes on."""
-        life, lost_ns = machine.hold(), round(seconds * SECOND)
+        incarnation, lost_ns = machine.hold(), round(seconds * SECOND)
         self.run(seconds)
         machine.take_back_time(lost_ns)
         if notices:
             machine.slept_ns += lost_ns
         else:
             machine.wall_offset_ns += lost_ns
-        machine.release(life)
+        machine.release(incarnation)
 
 
 RARE_HEARTBEATS = Timeouts(

@@ -44,7 +44,7 @@ def backup_in(directory, service=f"{__name__}:Counted"):
     """A backup of version 1."""
     machine, file = ServiceMachine(Seats), directory / "seats.backup"
     state = ReplicatedState(machine, 1, 1)
-    state.begin_life(bytes(16))
+    state.set_cluster_id(bytes(16))
     state.begin_with(bytes(16), [])
     machine.execute(ServiceCodec(Seats).encode("book", ["A", 7]), 1, 0)
     write(file, Header("seats", service, "adaptive", bytes(16).hex(), 1, 0), state.pieces())

@@ -60,7 +60,7 @@ async def copy_state(
 
     try:
         cluster_id = bytes.fromhex(writer.header.life)
-        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, life=cluster_id))
+        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, cluster_id=cluster_id))
         size = -1
         while not ended.done():
             if writer.size == size:

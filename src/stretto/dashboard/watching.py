@@ -80,7 +80,7 @@ class Watcher:
             try:
                 self._poll()
             except Exception as error:  # threads or sockets may be exhausted for now; the next poll retries
-                self._failures.bear("polling the members", error)
+                self._failures.record("polling the members", error)
 
     def _poll(self) -> None:
         waited = self._latency.calling.acquire(timeout=_BETWEEN_CALLS_S)

@@ -14,7 +14,7 @@ from stretto.runtime.host.client_host import ClientState
 
 
 class Backend(AsyncNativeConnection):
-    """Adds what blocking callers need: calls in order, and calls for one life. `failed` is set if the client node stops by a bug."""
+    """Adds what blocking callers need: calls in order, and calls for one cluster tag. `failed` is set if the client node stops by a bug."""
 
     def __init__(self, state: ClientState) -> None:
         self.failed = asyncio.Event()
@@ -38,17 +38,17 @@ class Backend(AsyncNativeConnection):
         """Replicate an operation after the others of its `order`."""
         self._client.call(operation, done, timeout_ns, order)
 
-    async def check_life(self, life: int, timeout_ns: int) -> int:
-        """Raise StrettoError unless calls can go to the cluster with this `life`; 0 allows any. Returns the remaining time."""
-        if not life or life != self.life:
-            timeout_ns = await self._refresh_life(timeout_ns)
-        if life not in (0, self.life):
+    async def check_cluster_tag(self, cluster_tag: int, timeout_ns: int) -> int:
+        """Raise StrettoError unless calls can go to the cluster with this tag; 0 allows any. Returns the remaining time."""
+        if not cluster_tag or cluster_tag != self.life:
+            timeout_ns = await self._refresh_cluster_tag(timeout_ns)
+        if cluster_tag not in (0, self.life):
             raise other_cluster()
         self._check_open()
         return timeout_ns
 
-    async def _refresh_life(self, timeout_ns: int) -> int:
-        """Learn the cluster's life by an empty operation, as this gateway may be the one that is behind. Returns the remaining time."""
+    async def _refresh_cluster_tag(self, timeout_ns: int) -> int:
+        """Learn the cluster's tag by an empty operation, as this gateway may be the one that is behind. Returns the remaining time."""
         deadline_ns = monotonic_ns() + timeout_ns
         try:
             try:

@@ -59,7 +59,7 @@ class MsgpackApi:
         if user.role == READER and any(operation and name_in(operation) not in self._queries for operation in body.operations):
             check_may_write(user)
         try:
-            timeout_ns = await self._backend.check_life(body.life, body.timeout_ns)
+            timeout_ns = await self._backend.check_cluster_tag(body.life, body.timeout_ns)
             if len(body.operations) == 1:
                 result = await self._backend.execute(body.operations[0], timeout_ns, body.reads)
                 return _response(wire.Executed([result], self._backend.life))

@@ -114,7 +114,7 @@ class Gateway:
         except StrettoError as error:
             response = error_response(error)
         except Exception as error:
-            self._failures.bear("a request", error)
+            self._failures.record("a request", error)
             response = error_response(OutcomeUnknown("the gateway failed, and its log has the traceback; the operation may have happened"))
         finally:
             self._outstanding -= 1

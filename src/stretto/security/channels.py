@@ -217,11 +217,11 @@ class SecureChannels:
         self._succeeded = set(range(members))
         self.places.follow(epoch)
 
-    def set_cluster_id(self, life: bytes) -> None:
+    def set_cluster_id(self, cluster_id: bytes) -> None:
         """Set this member's cluster ID. It takes a new instance, so that all peers ask it for a new introduction."""
-        if life == self.places.own_cluster_id:
+        if cluster_id == self.places.own_cluster_id:
             return
-        self.places.own_cluster_id = life
+        self.places.own_cluster_id = cluster_id
         self.instance = self._random_bytes(INSTANCE_BYTES)
         self._id = _process_id(self._role, self._name, self.instance, self._keys.generation)
         for sealers in self._sealers:

@@ -118,7 +118,7 @@ def test_an_epoch_does_not_exist_if_its_leader_fails_before_announcing_it():
     simulation = simulation_of(run_of("multipaxos", durability="disk"))
     world, leader = simulation.world, simulation.lifecycle.replicas[0]
     host_ports = tuple((f"replica-{address}", 1) for address in (0, 1, 3))
-    world.members.succeed(leader, Membership(1, b"", leader.node.state.life, host_ports, (1, 2, 3), 0, 1, b""))
+    world.members.succeed(leader, Membership(1, b"", leader.node.state.cluster_id, host_ports, (1, 2, 3), 0, 1, b""))
     leader.crash()
     world.run(world.now_ns + 1, 1_000)
     assert world.members.changes == 0

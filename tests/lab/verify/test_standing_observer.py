@@ -26,9 +26,9 @@ class FakeReplica:
         self.standing: Standing | None = None
         self.serve(**standing)
 
-    def serve(self, *, incarnation: int = 1, life: bytes = b"life", matched: int | None = None) -> None:
+    def serve(self, *, incarnation: int = 1, cluster_id: bytes = b"life", matched: int | None = None) -> None:
         led = self.view % 3 == self.index
-        self.standing = Standing(incarnation, life, self.view, led, len(self.text) if matched is None else matched)
+        self.standing = Standing(incarnation, cluster_id, self.view, led, len(self.text) if matched is None else matched)
 
     @property
     def state(self) -> FakeReplica:
@@ -87,7 +87,7 @@ def test_a_leader_that_has_left_its_view_is_still_known() -> None:
     [
         (lambda: observer(FakeReplica(0, "abc"), FakeReplica(1, "abx")), "matched what the leader does not have"),
         (lambda: observer(FakeReplica(0, "abc"), FakeReplica(1, "abcd")), "matched what the leader does not have"),
-        (lambda: observer(FakeReplica(0), FakeReplica(1, life=b"another")), "two first starts"),
+        (lambda: observer(FakeReplica(0), FakeReplica(1, cluster_id=b"another")), "two first starts"),
     ],
 )
 def test_a_wrong_belief_is_found(make: Callable[[], StandingObserver], kind: str) -> None:

@@ -56,7 +56,14 @@ class Backup:
         assert isinstance(leader, Replica)
         port = self.stage._port(BACKUP)
         self.stage.nodes[BACKUP] = Copying(
-            port, self.stage.config, source, leader.state.committed, self.begin, self.records.append, self.done, life=leader.group.life
+            port,
+            self.stage.config,
+            source,
+            leader.state.committed,
+            self.begin,
+            self.records.append,
+            self.done,
+            cluster_id=leader.group.cluster_id,
         )
         return leader
 
@@ -68,7 +75,7 @@ class Backup:
         state = ReplicatedState(self.machine(), 10, 10)
         leader = self.stage.replicas[0]
         assert isinstance(leader, Replica)
-        state.begin_life(leader.group.life)
+        state.set_cluster_id(leader.group.cluster_id)
         for record in self.records:
             state.replay(record)
         return state.snapshot()
@@ -119,11 +126,15 @@ def test_a_backup_accepts_only_the_next_chunk_or_entries() -> None:
     backup = Backup()
     wanted = backup.copy(0).state.snapshot()
     node = backup.stage.nodes[BACKUP]
-    life = backup.stage.replicas[0].state.life
-    node.on_message(0, Entries(1, [], life))
+    cluster_id = backup.stage.replicas[0].state.cluster_id
+    node.on_message(0, Entries(1, [], cluster_id))
     assert len(backup.stage.waiting(FetchCheckpoint, source=BACKUP)) == 1
     entry = Request(1, 1, 1, 0, 0, (b"?",))
-    others: list[Message] = [GetTime(0), Entries(1, [entry], life), CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"", life)]
+    others: list[Message] = [
+        GetTime(0),
+        Entries(1, [entry], cluster_id),
+        CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"", cluster_id),
+    ]
 
     def keep(flight: InFlight) -> bool:
         if flight.destination == BACKUP and backup.records:
@@ -149,7 +160,7 @@ def test_a_backup_that_is_complete_takes_nothing_more():
     backup.put(25)
     chunk = leader.state.read("late", leader.state.checkpoint, b"", 50)
     assert chunk.following is not None
-    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(chunk, life=leader.state.life))
+    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(chunk, life=leader.state.cluster_id))
     backup.stage.lose()
     assert backup.begun == 1
     assert backup.finish() == wanted

@@ -29,7 +29,7 @@ class Reader:
         self.patience_ns = config.timeouts.ns("client_retransmit")
         self.placed: list[tuple[bytes, int]] = []
         self.results: list[object] = []
-        self.lives: list[int] = []
+        self.cluster_tags: list[int] = []
         self.needed = needed
         self.queries = QueryCalls(
             self.port,
@@ -37,7 +37,7 @@ class Reader:
             Fanout(self.port, config),
             lambda votes, has_leader: has_leader and votes >= self.needed,
             self.place,
-            self.lives.append,
+            self.cluster_tags.append,
         )
 
     def place(self, calls: Sequence[Call]) -> None:
@@ -70,15 +70,15 @@ class Reader:
             self.queries.on_reply(replica, QueryReply(0, query.number, 5, b"hash", (result,) * len(query.operations)))
 
 
-@pytest.mark.parametrize(("known", "lives"), [(0, [7]), (8, [])])
-def test_a_client_learns_the_cluster_tag_from_a_completed_query(known, lives):
+@pytest.mark.parametrize(("known", "cluster_tags"), [(0, [7]), (8, [])])
+def test_a_client_learns_the_cluster_tag_from_a_completed_query(known, cluster_tags):
     reader = Reader()
     (query,) = reader.read(b"")
-    reader.queries.life = known
+    reader.queries.cluster_tag = known
     for replica in range(3):
-        assert reader.lives == []
+        assert reader.cluster_tags == []
         reader.queries.on_reply(replica, QueryReply(0, query.number, 5, b"hash", (b"",), 7))
-    assert reader.lives == lives
+    assert reader.cluster_tags == cluster_tags
 
 
 def test_as_many_queries_travel_together_as_fit_a_datagram() -> None:

@@ -116,8 +116,8 @@ CLUSTER_ID, OTHER_CLUSTER = bytes(16), b"\xff" * 16
 def test_a_refused_request_goes_again_only_if_it_cannot_have_been_executed(told, oldest_use, goes_again):
     """`told`: how far replicas have said that the log is committed, before the request was first sent."""
     caller = with_session("multipaxos")
-    for life, committed in told:
-        caller.hear(0, TimeReply(0, 1, life=life, committed=committed))
+    for cluster_id, committed in told:
+        caller.hear(0, TimeReply(0, 1, life=cluster_id, committed=committed))
     request = caller.call()
     caller.hear(0, Reply(0, request.session, request.number, None, oldest_use))
     assert [type(end) for end in caller.ended] == ([] if goes_again else [SessionExpired])

@@ -22,7 +22,7 @@ class Subscription:
     more after each reply.
     """
 
-    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0, life: bytes = b"life") -> None:
+    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0, cluster_id: bytes = b"life") -> None:
         members = tuple(Member("127.0.0.1", 1 + index) for index in range(n))
         config = ClusterConfig(members, timeouts=Timeouts(request_timeout_ms=request_timeout_ms))
         self.port = RecordingPort(99)
@@ -31,7 +31,7 @@ class Subscription:
         self.begun = 0
         self.heard = list[int]()
         self.ends = list[type[StrettoError]]()
-        self.node = Subscriber(self.port, config, (), 5, life, self._begin, self._take, lambda error: self.ends.append(type(error)))
+        self.node = Subscriber(self.port, config, (), 5, cluster_id, self._begin, self._take, lambda error: self.ends.append(type(error)))
         self.look()
 
     def _begin(self) -> None:
@@ -150,7 +150,7 @@ def test_events_arrive_although_the_source_is_partitioned() -> None:
 
 def test_a_position_beyond_the_end_of_the_log_is_refused() -> None:
     """It is from before a restore. The events up to it would be skipped."""
-    subscription = Subscription(3, life=b"")
+    subscription = Subscription(3, cluster_id=b"")
     for _ in range(50):
         subscription.answer(subscription.after or 2)
         subscription.wait()
@@ -160,7 +160,7 @@ def test_a_position_beyond_the_end_of_the_log_is_refused() -> None:
 
 
 def test_a_position_that_only_some_replicas_have_reached_is_taken() -> None:
-    subscription = Subscription(3, life=b"")
+    subscription = Subscription(3, cluster_id=b"")
     first = subscription.source
     subscription.answer(4)
     subscription.wait()

@@ -223,7 +223,9 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.stamps.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    reported = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True)
+    reported = TimeReply(
+        5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.cluster_id, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True
+    )
     assert port.take_sent() == [(CLIENT, reported)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 
@@ -449,13 +451,13 @@ def test_the_member_count_holds_for_one_cluster_id(reported_n, reads):
 @pytest.mark.parametrize("is_confirmed", [False, True])
 def test_no_quorum_counts_while_the_member_count_of_a_cluster_is_unknown(is_confirmed):
     """The client still has a time, because its machine was paused or the word of the members came late."""
-    config, life = ClusterConfig(CONFIG.replicas[:1]), b"present life...."
+    config, cluster_id = ClusterConfig(CONFIG.replicas[:1]), b"present life...."
     port, outcomes = ClockPort(CLIENT, replicas=1), []
     client = protocol("speculative").client(port, config)
-    client.on_message(0, TimeReply(port.boot_ns, T, T, life=life, replicas=1))
-    client.follow(Membership(1, bytes(8), life if is_confirmed else bytes(16), config.places, (1,), 0, 9, bytes(16)))
+    client.on_message(0, TimeReply(port.boot_ns, T, T, life=cluster_id, replicas=1))
+    client.follow(Membership(1, bytes(8), cluster_id if is_confirmed else bytes(16), config.places, (1,), 0, 9, bytes(16)))
     client.call(b"write", outcomes.append)
-    for result in (msgspec.msgpack.encode(session_name(life, bytes(16))), b"done"):
+    for result in (msgspec.msgpack.encode(session_name(cluster_id, bytes(16))), b"done"):
         port.end_burst(client)
         [request] = [message for _, message in port.take_sent() if isinstance(message, Request)]
         client.on_message(0, SpeculativeReply(0, 1, b"", request.session, request.number, (result,), False))

@@ -45,7 +45,7 @@ class SeenEpochs:
         """An observer whose log ends here asks. Returns what it is told at once."""
         log = self.replica.state.log
         summary = log.hash_at(position) if summary is None else summary
-        self.replica.on_message(source, Follow(self.replica.group.life, position, summary))
+        self.replica.on_message(source, Follow(self.replica.group.cluster_id, position, summary))
         reported = [flight.message for flight in self.stage.waiting(to=source)]
         self.stage.lose(to=source)
         return reported
@@ -70,7 +70,7 @@ def test_a_diverged_observer_is_notified_wherever_its_log_ends() -> None:
     log, committed = followed.replica.state.log, followed.replica.state.committed
     assert 0 < log.start < committed - 1
     for position in (log.start, committed - 1, committed):
-        assert followed.follow(position, bytes(16)) == [Origin(position, followed.replica.group.life, bytes(16))]
+        assert followed.follow(position, bytes(16)) == [Origin(position, followed.replica.group.cluster_id, bytes(16))]
     assert followed.replica.following.followers == {}
 
 

@@ -24,8 +24,8 @@ def chunk(position: int, place: bytes = b"", following: bytes | None = b"5", dat
     return CheckpointChunk(position, b"h" * 16, 0, place, following, crc32(data), data)
 
 
-def entries(first: int, count: int, life: bytes = b"") -> Entries:
-    return Entries(first, [Request(1, 2, number, 0, 0, (b"",)) for number in range(first, first + count)], life)
+def entries(first: int, count: int, cluster_id: bytes = b"") -> Entries:
+    return Entries(first, [Request(1, 2, number, 0, 0, (b"",)) for number in range(first, first + count)], cluster_id)
 
 
 def test_entries_must_follow_those_that_are_here_and_end_at_the_target() -> None:
@@ -140,7 +140,7 @@ def test_entries_committed_during_a_transfer_are_kept(known: int) -> None:
     replica.state.append(Request(CLIENT_BASE, session, 90, 0, 0, (b"own",)))
     replica.transfer.repair(source.state.log.last, source.state.log.last_hash, 0)
     replica.state.commit_up_to(first + known - 1)
-    replica.on_message(0, Entries(first, requests, replica.group.life))
+    replica.on_message(0, Entries(first, requests, replica.group.cluster_id))
     assert replica.group.status is Status.NORMAL
     assert replica.state.committed == source.state.log.last
     assert replica.state.log.hash_at(source.state.log.last) == source.state.log.last_hash
@@ -148,7 +148,7 @@ def test_entries_committed_during_a_transfer_are_kept(known: int) -> None:
 
 def test_entries_that_nobody_has_asked_for_are_ignored() -> None:
     replica = cast(MultiPaxosReplica, Stage(MULTIPAXOS, 3, NullMachine).replicas[1])
-    replica.on_message(0, entries(1, 2, replica.group.life))
+    replica.on_message(0, entries(1, 2, replica.group.cluster_id))
     assert replica.group.ignored["entries that were not asked for"] == 1
     assert replica.state.log.last == 0
 
@@ -178,7 +178,7 @@ def test_only_the_time_since_the_request_tells_how_long_a_reply_takes() -> None:
     stage, r2 = repairing()
     stage.now_ns += 60_000_000_000
     r2.transfer.repair(5, b"?" * 16, 0)
-    r2.on_message(0, entries(1, 1, r2.group.life))
+    r2.on_message(0, entries(1, 1, r2.group.cluster_id))
     assert stage.ports[2].timers["fetch"] - stage.now_ns < 2 * stage.config.timeouts.ns("retransmit")
 
 
@@ -188,7 +188,7 @@ def test_a_late_reply_makes_the_next_wait_longer_and_a_long_transfer_does_not() 
     interval_ns = stage.config.timeouts.ns("retransmit")
     for position in range(1, 5):
         stage.now_ns += interval_ns
-        r2.on_message(0, entries(position, 1, r2.group.life))
+        r2.on_message(0, entries(position, 1, r2.group.cluster_id))
         assert 4 * interval_ns <= stage.ports[2].timers["fetch"] - stage.now_ns <= 5 * interval_ns
 
 
@@ -196,7 +196,7 @@ def test_the_silence_of_one_replica_says_nothing_about_the_next() -> None:
     """r0 is down. r1 answers at once, so what r1 loses is missed soon."""
     stage, r2 = repairing()
     stage.fire(2, "fetch")
-    r2.on_message(1, entries(1, 1, r2.group.life))
+    r2.on_message(1, entries(1, 1, r2.group.cluster_id))
     assert stage.ports[2].timers["fetch"] - stage.now_ns < 3 * stage.config.timeouts.ns("retransmit")
 
 
@@ -206,7 +206,7 @@ def test_repeating_the_target_does_not_restart_a_transfer() -> None:
     An earlier target does restart the transfer: the replica that knew of the later one may be gone.
     """
     _, r2 = repairing()
-    r2.on_message(0, entries(1, 2, r2.group.life))
+    r2.on_message(0, entries(1, 2, r2.group.cluster_id))
     requests = []
     for target in (5, 4):
         r2.transfer.fetch(target, b"?" * 16, 0)
@@ -218,7 +218,7 @@ def test_repeating_the_target_does_not_restart_a_transfer() -> None:
 def test_a_repair_does_not_end_with_entries_that_are_not_the_committed_ones() -> None:
     stage, r2 = repairing()
     stage.lose()
-    r2.on_message(0, entries(1, 5, r2.group.life))
+    r2.on_message(0, entries(1, 5, r2.group.cluster_id))
     assert (r2.group.status, r2.state.log.last) == (Status.REPAIRING, 0)
     stage.fire(2, "fetch")
     assert [flight.message for flight in stage.waiting(Fetch)] == [Fetch(1, 5)]

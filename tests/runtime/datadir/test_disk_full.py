@@ -268,11 +268,11 @@ def test_ballast_is_refilled_when_space_is_freed(small_disks, monkeypatch):
     small = [size for size in sizes if size is not None]
     assert small == sorted(small, reverse=True)
     assert len(small) > 1
-    ballast.look()
+    ballast.check()
     (directory / "filler").unlink()
-    ballast.look()
+    ballast.check()
     assert (ballast.room_bytes, ballast.is_full) == (None, True)
-    ballast.look()
+    ballast.check()
     assert ballast.metrics() is None
     assert (directory / BALLAST).stat().st_size >= 1 << 20
     files.close()

@@ -12,8 +12,8 @@ MUTANTS = (
         "configuration-executed-at-once",
         "A configuration is executed, and followed by other entries, only when a majority has entered the view whose log ends with it",
         "stretto.replication.views.view_change",
-        "        if not sealed:\n            self._work(",
-        "        if sealed:\n            self._unseal()\n        else:\n            self._work(",
+        "        if not sealed:\n            self._start_normal_operation(",
+        "        if sealed:\n            self._unseal()\n        else:\n            self._start_normal_operation(",
         operators("skip,partition,one_way_partition", "--protocol", "multipaxos"),
     ),
     Mutant(

@@ -87,7 +87,7 @@ MUTANTS = (
         "query-of-another-life-answered",
         "A client that knows an earlier cluster gets no reply to a query",
         "stretto.replication.reads.queries",
-        "if message.life in (0, life) and",
+        "if message.life in (0, cluster_tag) and",
         "if",
         scenario("test_recreated_cluster.py::test_a_client_that_reads_again_in_another_cluster_is_told"),
     ),

@@ -31,8 +31,8 @@ MUTANTS = (
         "incarnation-used-twice",
         "No two starts of a replica have the same incarnation",
         _STARTUP,
-        "incarnation = new_incarnation(number, group.life, self.port.random.getrandbits(RANDOM_BITS))",
-        "incarnation = new_incarnation(min(number, FIRST + 1), group.life, 0)",
+        "incarnation = new_incarnation(number, group.cluster_id, self.port.random.getrandbits(RANDOM_BITS))",
+        "incarnation = new_incarnation(min(number, FIRST + 1), group.cluster_id, 0)",
         restarts(3),
     ),
     Mutant(

@@ -220,7 +220,7 @@ class Simulation:
         spec, world, lifecycle, members = self.spec, self.world, self.lifecycle, self._members
         world.run(max(at_ns, world.now_ns), self._max_events)
         state = next(machine.node.state for machine in lifecycle.running() if machine.address not in lifecycle.damaged)
-        self._backup = Backup(b"backup", state.life, state.records())
+        self._backup = Backup(b"backup", state.cluster_id, state.records())
         self._calls.on_restore()
         self._timed_calls, self._had_time = 0 if "clock_drift" in spec.faults else None, False
         if self._renewed is not None and state.configuration.version > 1:
@@ -355,11 +355,11 @@ class Simulation:
         if self._views is not None:
             self._views.attach(host.address, replica, epoch)
 
-    def _restored(self, life: bytes, summary: bytes) -> None:
+    def _restored(self, cluster_id: bytes, summary: bytes) -> None:
         assert self._backup is not None
-        if cluster_tag_of(life) == cluster_tag_of(self._backup.life):
+        if cluster_tag_of(cluster_id) == cluster_tag_of(self._backup.life):
             raise _ClusterTagCollision
-        self._calls.restored(life, summary)
+        self._calls.restored(cluster_id, summary)
 
     def _crash_for_good(self, machine: Machine, _: Any) -> None:
         """Stop one of the `dead` replicas, as soon as no other replica waits for its start and the loss of its state is allowed."""

@@ -63,7 +63,7 @@ class Sequencer:
         self.number += 1
         return self.port.multicast(Stamped(self.view, self.incarnation, self.number, request))
 
-    def _open(self, source: Address, view: int, life: bytes) -> None:
+    def _open(self, source: Address, view: int, cluster_id: bytes) -> None:
         """Open the session of a higher view. If it is open already, reply again, and end quiescence.
 
         The views of two clusters cannot be compared, and either message may be the late one. So a
@@ -71,9 +71,9 @@ class Sequencer:
         """
         if source != view % self._n:
             return self._ignore("not from the leader")
-        if self.life not in (b"", life):
+        if self.life not in (b"", cluster_id):
             self._begin()
-        self.life = life
+        self.life = cluster_id
         if view < self.view:
             return self._ignore("of an older view")
         if view > self.view:

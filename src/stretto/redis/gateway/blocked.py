@@ -84,7 +84,7 @@ class Waiting:
         self._backend = backend
         self._queues_by_key: dict[WaitKey, dict[Queue, dict[Waiter, None]]] = {}
         self.count = 0
-        self._looking = 0  # outstanding requests of `look`
+        self._checking = 0  # outstanding requests of `check`
 
     def add(self, waiter: Waiter) -> None:
         """Register a waiter."""
@@ -109,9 +109,9 @@ class Waiting:
             for queue in tuple(self._queues_by_key.get(wait_key, {})):
                 self.try_first(wait_key, queue)
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Poll the awaited keys for elements that no event has reported."""
-        if self._looking:
+        if self._checking:
             return
         for wait_key, queues in self._queues_by_key.items():
             database, key, kind = wait_key
@@ -122,11 +122,11 @@ class Waiting:
                     command = list(queue.command)  # XREAD takes nothing
                 else:
                     continue
-                self._looking += 1
-                self._backend.call(("read", database, 2, [command]), partial(self._on_look, wait_key, queue))
+                self._checking += 1
+                self._backend.call(("read", database, 2, [command]), partial(self._on_check, wait_key, queue))
 
-    def _on_look(self, wait_key: WaitKey, queue: Queue, outcome: bytes | StrettoError) -> None:
-        self._looking -= 1
+    def _on_check(self, wait_key: WaitKey, queue: Queue, outcome: bytes | StrettoError) -> None:
+        self._checking -= 1
         waiters = self._queues_by_key.get(wait_key, {}).get(queue)
         if waiters and isinstance(outcome, bytes) and not next(iter(waiters)).is_trying:  # else the next might overtake the first
             for waiter in list(islice(waiters, _served(queue, _decode(outcome).reply))):
@@ -195,7 +195,7 @@ class Waiting:
 
 
 def _served(queue: Queue, reply: bytes) -> int:
-    """The number of a queue's waiters to retry, given the reply to the poll of `Waiting.look`."""
+    """The number of a queue's waiters to retry, given the reply to the poll of `Waiting.check`."""
     if not reply or reply in _NOTHING:
         return 0
     if queue is None:
@@ -249,7 +249,7 @@ class Waiter:
             self._backend.write_fence.when_known(partial(self._backend.liveness.when_alive, self.size, partial(self._try, woken_at)))
 
     def resume(self) -> None:
-        """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
+        """Make the first or the last attempt, if a pause has held it back. `Waiting.check` makes up for the others."""
         if not self.wait_keys or self._is_overdue:
             self.try_now()
 

@@ -28,7 +28,7 @@ class Copying:
       records have come.
     - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be
       committed. So a rescue copies the checkpoint that the source has, and the entries after it.
-    - `life`: the ID of the cluster to back up.
+    - `cluster_id`: the ID of the cluster to back up.
     """
 
     def __init__(
@@ -42,9 +42,9 @@ class Copying:
         done: Callable[[], None],
         rescues: bool = False,
         *,
-        life: bytes,
+        cluster_id: bytes,
     ) -> None:
-        self._cluster_id = life
+        self._cluster_id = cluster_id
         self._port = port
         self._n = config.n
         self._source = source

@@ -82,9 +82,9 @@ class QueryCalls:
     - `completes(votes, has_leader)`: whether `votes` equal replies, with or without the leader's,
       complete a query;
     - `place(calls)` sends calls as operations, because they need a log entry;
-    - `set_cluster_tag(life)` takes the cluster tag of a reply, if the client knows none.
+    - `set_cluster_tag(cluster_tag)` takes the cluster tag of a reply, if the client knows none.
 
-    `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client
+    `on_answered`: for observers; see `stretto.core.node.Client`. `cluster_tag`: for `Query.life`; the client
     sets it.
     """
 
@@ -99,7 +99,7 @@ class QueryCalls:
     ) -> None:
         limits = config.limits
         self.on_answered: OnAnswered | None = None
-        self.life = self.completed = 0
+        self.cluster_tag = self.completed = 0
         self.timers = {"queries": self._send, "late queries": self._on_late}
         self._port = port
         self._fanout = fanout
@@ -150,7 +150,7 @@ class QueryCalls:
             if not calls:
                 continue
             self._number += 1
-            query = Query(self._number, tuple([call.operation for call in calls]), self.life)
+            query = Query(self._number, tuple([call.operation for call in calls]), self.cluster_tag)
             if not self._sent:
                 self._set_timer()
             now_ns = self._port.now_ns
@@ -185,7 +185,7 @@ class QueryCalls:
             return True
         if len(reply.results) != len(sent.calls):
             return False
-        if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a cluster tag
+        if self.cluster_tag and reply.life not in (0, self.cluster_tag):  # the query was sent before the client knew a cluster tag
             return False
         replies, matched = sent.answers, sent.matched
         if reply.matched:
@@ -213,7 +213,7 @@ class QueryCalls:
         """End a query on which a quorum agrees. Some of its operations may still need a log entry."""
         del self._sent[reply.number]
         self._failures = 0
-        if reply.life and not self.life:
+        if reply.life and not self.cluster_tag:
             self._set_cluster_tag(reply.life)
         results = reply.results
         answered = [(call, result) for call, result in zip(sent.calls, results, strict=True) if result is not None]
@@ -244,7 +244,7 @@ class QueryCalls:
         for sent in self._sent.values():
             if now_ns >= sent.late_ns and sent.may_be_running(now_ns):
                 sent.late_ns, sent.is_probed = now_ns + self._query_timeout_ns, True
-                self._fanout.send(Query(sent.query.number, (), self.life), is_retransmission=True)
+                self._fanout.send(Query(sent.query.number, (), self.cluster_tag), is_retransmission=True)
         if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
             self._fanout.check_multicast()
             self._fail(late)
@@ -256,7 +256,7 @@ class QueryCalls:
     def state(self) -> QueryState:
         """The values for the next queries. None may be outstanding."""
         rule = self._since_operation, IN_A_ROW, self._resumes_ns, 2 * self._query_timeout_ns
-        return QueryState(self.life, self._number, *rule, self._set_timer, self.on_answered)
+        return QueryState(self.cluster_tag, self._number, *rule, self._set_timer, self.on_answered)
 
     def resume(self, since_operation: int, sent: int, completed: int, last_results: Sequence[bytes] | None) -> None:
         """Continue after the queries that the normal case has sent since `state`."""
@@ -294,5 +294,5 @@ class QueryCalls:
             ]
             for _, sent in sorted(self._sent.items())
         ]
-        counts = self._since_operation, self.life
+        counts = self._since_operation, self.cluster_tag
         return [[call.operation for call in self._waiting], sent, self._failures, now_ns >= self._resumes_ns, *counts]

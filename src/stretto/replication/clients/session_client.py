@@ -445,7 +445,7 @@ class SessionClient(ABC):
         Calls meant for a previous cluster fail before they reach this one: they may refer to old
         leases or values.
         """
-        previous, self.life, self._queries.life = self.life, cluster_tag, cluster_tag
+        previous, self.life, self._queries.cluster_tag = self.life, cluster_tag, cluster_tag
         self._clock.set_cluster_tag(cluster_tag)
         for sent in self._sent.values():
             sent.spans_clusters |= previous != cluster_tag

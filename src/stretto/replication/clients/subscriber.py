@@ -25,7 +25,7 @@ class Subscriber:
       next ones any more; ClusterReset: the cluster was re-created; ClusterUnavailable: no replica
       has replied for `request_timeout_ms`.
 
-    `life`: the cluster ID that `after` belongs to; empty if that is not known. Then the position
+    `cluster_id`: the cluster ID that `after` belongs to; empty if that is not known. Then the position
     may be of a previous cluster, so the subscriber first asks where the log ends, and ends with
     EventsMissed if no replica has come so far.
 
@@ -39,7 +39,7 @@ class Subscriber:
         config: ClusterConfig,
         topics: Sequence[str],
         after: int | None,
-        life: bytes,
+        cluster_id: bytes,
         on_begun: Callable[[], None],
         on_events: Callable[[Sequence[tuple[int, MadeEvents]]], bool],
         on_end: Callable[[StrettoError], None],
@@ -49,11 +49,11 @@ class Subscriber:
         self._n = config.n
         self.topics = tuple(topics)
         self.after = after
-        self._doubts = bool(after) and not life
+        self._doubts = bool(after) and not cluster_id
         self._on_begun: Callable[[], None] | None = on_begun
         self._on_events = on_events
         self._on_end = on_end
-        self.life = life
+        self.life = cluster_id
         self._timeout_ns = config.timeouts.ns("request_timeout")
         self._heard_ns = port.now_ns
         self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")

@@ -169,7 +169,7 @@ class ClusterClock(Part):
             cluster_ns=0 if keeper.offset_ns is None else now_ns + keeper.offset_ns,
             quality=keeper.quality(now_ns) if asker in group.peers or keeper.is_shared(now_ns) else TimeQuality.STALE,
             median_ns=now_ns + self.samples.offset_ns if self.samples.known else 0,
-            life=group.life,
+            life=group.cluster_id,
             committed=self.state.committed,
             era=keeper.era,
             age_ns=0 if keeper.offset_ns is None else keeper.age_ns(now_ns),

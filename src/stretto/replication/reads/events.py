@@ -246,7 +246,7 @@ class Events(Part):
 
     def _reply(self, subscriber: Stream, request: Subscribe, last: int | None, events: Sequence[tuple[int, MadeEvents]] = ()) -> None:
         client, stream = subscriber
-        self.port.send(client, Published(request.number, self.group.life, self.group.leader, last, tuple(events), stream))
+        self.port.send(client, Published(request.number, self.group.cluster_id, self.group.leader, last, tuple(events), stream))
 
     def _add_subscriber(self, subscriber: Stream, wanted: Subscribe) -> None:
         if not self.subscribers:

@@ -279,7 +279,7 @@ class Reconfiguration(Part):
         leader = next((host_port for host_port in (host_ports[group.index], *host_ports) if host_port in wanted), wanted[0])
         cluster = self._config.cluster_digest()
         epoch = self._config.epoch.next_number if isinstance(self._config.epoch, BootstrapEpoch) else group.epoch + 1
-        return Membership(epoch, cluster, group.life, wanted, tuple(known), wanted.index(leader), 0, b"")
+        return Membership(epoch, cluster, group.cluster_id, wanted, tuple(known), wanted.index(leader), 0, b"")
 
     # The end of an epoch
 

@@ -38,8 +38,8 @@ class Following(Part):
         self.followers.pop(source, None)
         if self.group.successor is not None:
             self.group.redirect(source)
-        elif message.life != self.group.life or (log.start <= position <= committed and log.hash_at(position) != message.hash):
-            self.port.send(source, Origin(position, self.group.life, message.hash))
+        elif message.life != self.group.cluster_id or (log.start <= position <= committed and log.hash_at(position) != message.hash):
+            self.port.send(source, Origin(position, self.group.cluster_id, message.hash))
         elif position < committed:
             self.transfer.on_fetch(source, Fetch(position + 1, committed))
         else:

@@ -52,12 +52,12 @@ def legacy_checkpoint(state: ReplicatedState, records: Iterable[Message], limits
     if not isinstance(state.machine, LegacyMachine):
         return []
     legacy = ReplicatedState.at_first(state.machine.with_legacy_rules(), limits, repeats)
-    legacy.begin_life(state.life)
+    legacy.set_cluster_id(state.cluster_id)
     check = ReplayCheck(legacy)
     for record in records:
         if isinstance(record, Outcome):
             check.compare(record)
         else:
             legacy.replay(record)
-            legacy.take_news()
+            legacy.take_batch()
     return [] if check.objection else [*legacy.final_records(), Outcome(legacy.outcome_at(legacy.committed))]

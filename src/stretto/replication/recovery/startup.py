@@ -106,7 +106,7 @@ class Startup(Part):
         self._cluster_version = start.cluster_version
         if start.first is not None:
             self._set_first(start.first)
-        self._knows_of_state = bool(self.group.life) and not self.bootstrapping
+        self._knows_of_state = bool(self.group.cluster_id) and not self.bootstrapping
         self._may_begin = self.bootstrapping or (start.bootstrap and not self._knows_of_state)
         self._is_unattended = start.unattended
         if self._may_begin:
@@ -172,12 +172,12 @@ class Startup(Part):
 
     def _set_first(self, first: tuple[int, ...]) -> None:
         self.group.set_first(first)
-        if self.group.life:
-            self.state.begin_life(self.group.life)
+        if self.group.cluster_id:
+            self.state.set_cluster_id(self.group.cluster_id)
 
     def _take_incarnation(self, number: int) -> None:
         group = self.group
-        incarnation = new_incarnation(number, group.life, self.port.random.getrandbits(RANDOM_BITS))
+        incarnation = new_incarnation(number, group.cluster_id, self.port.random.getrandbits(RANDOM_BITS))
         if group.status is Status.BOOTSTRAPPING:
             if self.backup is None:
                 incarnation = with_cluster_version(incarnation, self._cluster_version) | (UNATTENDED if self._is_unattended else 0)
@@ -260,7 +260,7 @@ class Startup(Part):
         group = self.group
         if self._is_blank and self.server_nonce and message.server_nonce == self.server_nonce:
             self._may_begin, self._is_unattended, self._knows_of_state, self._observer = True, False, False, ""
-            if group.life:  # otherwise nothing has been said yet that could contradict the others
+            if group.cluster_id:  # otherwise nothing has been said yet that could contradict the others
                 self._forget()
             self._bootstrap()
         if not self._is_blank:
@@ -324,7 +324,7 @@ class Startup(Part):
             self._forget()
             return self._recover()
         if all(message.first):
-            if group.life and message.first != group.first:
+            if group.cluster_id and message.first != group.first:
                 return self.port.stop(
                     f"replica {source} took part in a different bootstrap of the cluster than this replica."
                     " If a majority serves, start this replica empty, without --bootstrap. If not, copy any state by stretto backup rescue."
@@ -344,7 +344,7 @@ class Startup(Part):
 
         A peer that knows all has reported them too. Any other peer is believed only about itself: the rest may have restarted since.
         """
-        if self.group.life:
+        if self.group.cluster_id:
             return
         if not all(first):
             first = tuple(first[source] if member == source else ours for member, ours in enumerate(self.group.first))
@@ -375,11 +375,11 @@ class Startup(Part):
         group = self.group
         if group.status is Status.BOOTSTRAPPING and self._restarted.get(source) != message.nonce:
             self._nonce = self.port.random.getrandbits(_NONCE_BITS)
-            if not group.life:
+            if not group.cluster_id:
                 self._set_first(tuple(0 if member == source else first for member, first in enumerate(group.first)))
         if group.status in (Status.BOOTSTRAPPING, Status.LOST_STATE):
             self._restarted[source] = message.nonce
-        has_state = group.status in HAS_STATE and (bool(group.life) or not self._is_unattended)
+        has_state = group.status in HAS_STATE and (bool(group.cluster_id) or not self._is_unattended)
         reply = IncarnationsReply(message.nonce, group.first, group.incarnations, has_state, group.in_service, self._drop.is_asking)
         self.port.send(source, reply)
 
@@ -415,7 +415,7 @@ class Startup(Part):
         first = next((first for first in named if all(first) and named.count(first) >= majority), None)
         if first is None:
             return group.ignore("answer of another life of the cluster")
-        if not group.life:
+        if not group.cluster_id:
             self._set_first(first)
         elif first != group.first:
             return self.port.stop(
@@ -450,10 +450,10 @@ class Startup(Part):
         group = self.group
         if isinstance(record, Known):
             self.bootstrapping &= record.incarnations[group.index] == group.incarnation
-            was_known = group.life != b""
+            was_known = group.cluster_id != b""
             group.restore_members(record.incarnations, record.first)
-            if group.life and not was_known:
-                self.state.begin_life(group.life)
+            if group.cluster_id and not was_known:
+                self.state.set_cluster_id(group.cluster_id)
         elif isinstance(record, Bootstrap):
             self.bootstrapping, self._recorded_mark = True, record.nonce
 

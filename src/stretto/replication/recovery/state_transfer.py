@@ -522,7 +522,7 @@ class StateTransfer(Part):
         else:
             entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self.memory.message_bytes(self._max_bytes))
             end = message.first + len(entries) - 1
-            self.port.send(source, Entries(message.first, entries, self.group.life, log.hash_at(end) if end < message.last else b""))
+            self.port.send(source, Entries(message.first, entries, self.group.cluster_id, log.hash_at(end) if end < message.last else b""))
             if source in self.state.checkpoints.kept_after:
                 self._keep_for(source, message.first - 1)
 
@@ -585,7 +585,7 @@ class StateTransfer(Part):
         if chunk is not None:
             upload.sent(chunk, self.port.now_ns)
             self._catching_up[destination] = checkpoint.position, upload.sent_ns + _CATCH_UP * (upload.sent_ns - upload.began_ns)
-            self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.life))
+            self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.cluster_id))
         return None
 
     def _keep_for(self, destination: Address, position: int) -> None:

@@ -15,7 +15,7 @@ import msgspec
 from stretto.replication.messages import HASH_BYTES, Request
 
 EMPTY_HASH = bytes(HASH_BYTES)
-"""The hash at position 0 until the cluster ID (`Group.life`) is known, which then replaces it."""
+"""The hash at position 0 until the cluster ID (`Group.cluster_id`) is known, which then replaces it."""
 
 encode_entry = msgspec.msgpack.Encoder().encode
 new_hash = blake2b(digest_size=HASH_BYTES).copy

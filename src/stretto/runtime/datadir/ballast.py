@@ -128,7 +128,7 @@ class Ballast:
         except OSError:
             return False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Refill the ballast from newly freed space. To be called once a second while space is scarce and no compaction runs."""
         with self._changing:
             self._refill()

@@ -312,7 +312,7 @@ class Disk:
         if self._store.is_held:
             return
         ballast = self.ballast
-        ballast.look()
+        ballast.check()
         if self._postponed is not None and not self._store.pending and self._has_space_for(self._postponed[1]):
             compaction, _ = self._postponed
             if compaction.stream is None:

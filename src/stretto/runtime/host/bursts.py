@@ -110,7 +110,7 @@ class Bursts:
                 else:
                     self._loop.add_reader(sock, callback)
             except OSError as error:
-                self._transport.failures.bear("waiting for datagrams", error)
+                self._transport.failures.record("waiting for datagrams", error)
             else:
                 self._served.append(sock)
 
@@ -169,12 +169,12 @@ class Bursts:
 
     def on_receive_error(self, error: Exception) -> None:
         self.wire.unreadable += isinstance(error, OSError)
-        self._transport.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
+        self._transport.failures.record("receiving" if isinstance(error, OSError) else "taking datagrams", error)
 
     def on_send_error(self, error: Exception) -> None:
         """Report the error. There is no retry: it would deliver the node's messages to itself twice."""
         if isinstance(error, OSError):  # the network loses messages too
-            self._transport.failures.bear("sending", error)
+            self._transport.failures.record("sending", error)
         else:  # the node has sent something that cannot be packed
             self.fail(error)
 

@@ -104,14 +104,14 @@ class NetworkMonitor:
     def wake(self) -> None:
         """Schedule the next check of the network, because the node is active."""
         if self._timer is None:
-            self._timer = self._transport.loop.call_at(self._due_ns / 1e9, self.look)
+            self._timer = self._transport.loop.call_at(self._due_ns / 1e9, self.check)
 
     def set_quiescent(self, is_quiescent: bool) -> None:
         """Probe less often while the node is quiescent."""
         self._is_quiescent = is_quiescent
         self.wake()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the network. A failure is only counted; the next check tries again."""
         self.close()
         self._timer = None
@@ -119,7 +119,7 @@ class NetworkMonitor:
         try:
             self.run()
         except Exception as error:
-            self._failures.bear("a look at the network", error)
+            self._failures.record("a look at the network", error)
 
     def close(self) -> None:
         """Cancel the next check."""
@@ -267,7 +267,7 @@ class NetworkMonitor:
 
     def _datagram_peers(self) -> list[int]:
         """The members that have replied to a probe lately, and are not known to have exited since."""
-        exited = getattr(getattr(self._bursts.node, "group", None), "ended", ())
+        exited = getattr(getattr(self._bursts.node, "group", None), "exited", ())
         since_ns = monotonic_ns() - _PROBE_REPLY_NS
         return sorted(peer for peer, replied_ns in self.probing.replied_ns.items() if replied_ns >= since_ns and peer not in exited)
 

@@ -213,7 +213,7 @@ class Transport:
         try:
             self.on_stream_needed(client)
         except OSError as error:
-            self.failures.bear("sending", error)
+            self.failures.record("sending", error)
 
     def open_stream(self, member: Address) -> None:
         """Name this client to a member by an empty frame. That opens a stream, or shows whether the open one still works."""

@@ -83,7 +83,7 @@ class Accepting:
             self._begin_later(error)
 
     def _begin_later(self, error: OSError) -> None:
-        self._failures.bear("accepting connections", error)
+        self._failures.record("accepting connections", error)
         self._evict()
         self._timer = self._loop.call_later(_AGAIN_S, self._begin)
 
@@ -101,7 +101,7 @@ class Accepting:
                 self._take(connection)
             except OSError as error:
                 connection.close()
-                self._failures.bear("a connection", error)
+                self._failures.record("a connection", error)
         return None
 
     def close(self) -> None:

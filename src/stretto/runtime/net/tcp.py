@@ -165,7 +165,7 @@ class Streams:
             await self.loop.connect_accepted_socket(lambda: Connection(self), connection)
         except OSError as error:
             connection.close()
-            self.owner.failures.bear("a connection", error)
+            self.owner.failures.record("a connection", error)
 
     def wait_for_turn(self, transport: asyncio.Transport) -> None:
         """Read no more from a connection until those that already wait have been read. The only busy client does not wait."""

@@ -164,7 +164,7 @@ class _HealthPoller:
             self._seen = ask_present_members(self._where_members_are(), _POLL_INTERVAL_S)
         except Exception as error:
             if not self._has_ended():
-                self._host.failures.bear("a look at the members", error)
+                self._host.failures.record("a look at the members", error)
         self._has_polled.set()
 
     def _has_ended(self) -> bool:

@@ -130,7 +130,7 @@ class MemoryMonitor:
             fetched_bytes = 0 if arrival is None else arrival.held_bytes  # they raise no alarm, which would restart the fetch
             self._usage = measured and measured._replace(free_bytes=measured.free_bytes + replica.results.held_bytes + fetched_bytes)
         except (OSError, MemoryError) as error:  # the last measurement stays in effect
-            host.failures.bear("measuring memory", error)
+            host.failures.record("measuring memory", error)
         usage = self._usage
         is_low = usage is not None and usage.free_reserves < (_CLEAR if self._is_low else _RAISE)
         if usage is not None and is_low and not self._is_low:

@@ -104,7 +104,7 @@ class Watchdog:
                 self._check()
             except Exception as error:
                 self._is_busy = False
-                self._host.failures.bear("a look of the watchdog", error)
+                self._host.failures.record("a look of the watchdog", error)
             while not self._awake.is_set() and self._host.bursts.progress() is None:
                 self._responder.end()
                 _set_alarm(0)
@@ -147,7 +147,7 @@ class Watchdog:
             self._pause_s = self._interval_s
             self._take_alarm(frame)
         except Exception as error:
-            self._host.failures.bear("an alarm", error)
+            self._host.failures.record("an alarm", error)
         finally:
             self._pause_s = None
         return None

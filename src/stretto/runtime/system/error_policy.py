@@ -56,7 +56,7 @@ class Failures:
         self._log = log
         self._warned_ns: dict[str, int] = {}
 
-    def bear(self, what: str, error: BaseException | None) -> None:
+    def record(self, what: str, error: BaseException | None) -> None:
         """Count and log a non-fatal failure of the kind `what`. Any error but an OSError is a bug, so its traceback is logged."""
         self.counts[what] += 1
         reason = str(error) if isinstance(error, OSError) and error.strerror else repr(error)
@@ -77,7 +77,7 @@ class Failures:
     def _on_loop_error(self, loop: AbstractEventLoop, context: dict[str, Any]) -> None:
         """See `AbstractEventLoop.call_exception_handler`. asyncio names the transport or the socket that it served."""
         what = "a connection" if "transport" in context or "socket" in context else "a task beside the node"
-        self.bear(what, context.get("exception") or RuntimeError(context["message"]))
+        self.record(what, context.get("exception") or RuntimeError(context["message"]))
 
 
 def is_memory_limited() -> bool:

@@ -25,7 +25,7 @@ class Marks:
         self._files = files
         self._hung: Future[list[tuple[int, int, int]]] | None = None
 
-    def look(self) -> list[tuple[int, int, int]] | None:
+    def check(self) -> list[tuple[int, int, int]] | None:
         """A value that changes with the files; None while their file system hangs."""
         if (hung := self._hung) is not None and not hung.done():
             return None
@@ -49,13 +49,13 @@ class Renewed(Generic[T]):
         self._read = read
         self._problems = [] if problems is None else problems
         self._failures = Failures(log)
-        self._seen = self._marks.look()
+        self._seen = self._marks.check()
         self._value = read()
 
     @property
     def value(self) -> T:
         """The current value, reloaded if a file has changed."""
-        seen = self._marks.look()
+        seen = self._marks.check()
         if seen not in (None, self._seen):
             self._seen = seen
             try:
