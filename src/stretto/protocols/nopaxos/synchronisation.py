@@ -22,11 +22,7 @@ from stretto.replication.views.view_change import ViewChange
 
 
 class Synchronisation(Part):
-    """The part of a replica that commits.
-
-    - `next_sync_position`: at the leader, the position at which the next Sync is due;
-    - `acknowledged`: at the leader, the position up to which each follower's log is ours, and the incarnation in which it said so.
-    """
+    """The part of a replica that commits."""
 
     def __init__(
         self,
@@ -47,7 +43,9 @@ class Synchronisation(Part):
         self.session = session
         self.ordering = ordering
         self.next_sync_position = 0
+        """At the leader, the position at which the next Sync is due."""
         self.acknowledged: dict[int, tuple[int, int]] = {}
+        """At the leader, the position up to which each follower's log is ours, and the incarnation in which it said so."""
         self._interval_ns = config.timeouts.ns("sync_interval")
         self._operations = config.limits.sync_operations
         self.handlers = {Sync: self.on_sync, SyncReply: self.on_sync_reply, Commit: self.on_commit}

@@ -46,15 +46,7 @@ class SyncRound:
 
 
 class Synchronisation(Part):
-    """The part of a replica that commits.
-
-    - `next_sync_position`: when an append reaches this position, `on_sync_position` is called: at
-      the leader, a round is due; at a follower, a Sync can be answered.
-    - `round`: at the leader, the open round. `wanted`: whether another round is to follow at once.
-    - `awaited`: at a follower, the position of a Sync that it has not replied to yet.
-    - `overdue`: a committed position, and its hash, that our log has not reached yet. `conflicts`:
-      how many each client has reported.
-    """
+    """The part of a replica that commits."""
 
     def __init__(
         self,
@@ -73,11 +65,18 @@ class Synchronisation(Part):
         self.outcomes = outcomes
         self.forwarding = forwarding
         self.next_sync_position = NEVER
+        """When an append reaches this position, `on_sync_position` is called: at the leader, a round is due; at a
+        follower, a Sync can be answered."""
         self.round: SyncRound | None = None
+        """At the leader, the open round."""
         self.wanted = False
+        """At the leader, whether another round is to follow the open one at once."""
         self.awaited: int | None = None
+        """At a follower, the position of a Sync that it has not replied to yet."""
         self.overdue: tuple[int, bytes] | None = None
+        """A committed position that our log has not reached yet, and its hash."""
         self.conflicts: dict[Address, int] = {}
+        """How many conflicts each client has reported."""
         self._last_round_ns = self.port.now_ns
         self._longer = 1  # the leader's wait for replies, as a multiple of the timeout
         self._calm_rounds = 0

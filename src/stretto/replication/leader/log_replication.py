@@ -75,23 +75,6 @@ class LogEvents:
 class LeaderLog(Part):
     """The part of a replica that sends its log to followers, or takes over its leader's log.
 
-    At the leader and at followers:
-
-    - `slow_path`: whether the leader sends every entry in a Prepare. A follower then appends nothing of its own: its requests are pending.
-
-    At a follower:
-
-    - `matched`: up to this position, its log is known to be that of the last view's leader. It never goes down within a view. The entries
-      after it are in the follower's own order.
-    - `out_of_order`: Prepares that have arrived before an earlier one, or wait for a time slice, by their first position.
-    - `announced`: the highest position that the leader has announced, and the leader's hash there, if that is known.
-    - `diverged`: whether it has had requests in another order than the leader since its last PrepareOk.
-
-    At the leader:
-
-    - `prepared`: up to this position, it has sent its log to the followers, or announced it.
-    - `acknowledged`: the position up to which each follower's log is ours, as the follower said, and the incarnation in which it said so.
-
     Parameters: `passive_followers`: whether followers append nothing of their own, so that their whole log is matched.
     """
 
@@ -122,13 +105,20 @@ class LeaderLog(Part):
         self.passive_followers = passive_followers
         view_change.amnesia_check.leader_has_all = True
         self.out_of_order: dict[int, Prepare] = {}
+        """At a follower, the Prepares that have arrived before an earlier one, or wait for a time slice, by their first position."""
         self.slow_path = False
+        """Whether the leader sends every entry in a Prepare. A follower then appends nothing of its own: its requests are pending."""
         self.announced: tuple[int, bytes] = (0, _UNKNOWN)
+        """At a follower, the highest position that the leader has announced, and the leader's hash there, if that is known."""
         self.diverged = False
+        """At a follower, whether it has had requests in another order than the leader since its last PrepareOk."""
         self.prepared = 0
+        """At the leader, the position up to which it has sent its log to the followers, or announced it."""
         self.acknowledged: dict[int, int] = {}
+        """At the leader, the position up to which each follower's log is ours, as the follower said."""
         self._matched = 0
         self._spoken: dict[int, int] = {}
+        """At the leader, the incarnation in which each follower sent its last PrepareOk."""
         self._in_transit: dict[int, int] = {}  # by first position, until when each large Prepare may be on its way
         self._waits_for_gap = False
         self._interval_ns = config.timeouts.ns("sync_interval")
@@ -147,7 +137,11 @@ class LeaderLog(Part):
 
     @property
     def matched(self) -> int:
-        """See the class. Committed entries are matched, whichever replica they came from."""
+        """At a follower, the position up to which its log is known to be that of the last view's leader.
+
+        It never goes down within a view. The entries after it are in the follower's own order.
+        Committed entries are matched, whichever replica they came from.
+        """
         return max(self._matched, self.state.committed)
 
     def matched_in_last_view(self) -> int:
