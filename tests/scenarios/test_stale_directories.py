@@ -99,6 +99,26 @@ def test_a_majority_with_amnesia_stops_when_it_meets_an_intact_replica(name: str
     assert operations(copies.replicas[2], 3)[:3] == [b"a", b"b", b"c"]
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("calls", range(9, 12))  # each distance from the last checkpoint
+@pytest.mark.parametrize("name", ["adaptive", "speculative"])
+def test_a_stale_majority_stops_although_the_intact_log_is_compacted(name: str, calls: int) -> None:
+    copies = Copies(name, checkpoint_operations=3)
+    old = [copies.copy(index) for index in (0, 1)]
+    copies.put(*[b"x"] * calls)
+    for index in range(3):
+        copies.stage.crash(index)
+    for index in (0, 1):
+        copies.restore(index, old[index])
+        copies.stage.restart(index)
+    copies.replicas[0].view_change.start(1, "leader suspected")
+    copies.stage.run(200 * MS)
+    copies.stage.restart(2)
+    assert copies.replicas[2].state.log.start > copies.replicas[1].state.log.last
+    copies.stage.run(500 * MS)
+    assert (copies.stopped(), copies.replicas[2].view) == ([0, 1], 0)
+
+
 @pytest.mark.parametrize("later_view", [False, True])
 def test_replicas_with_amnesia_do_not_overwrite_committed_entries(later_view: bool) -> None:
     """The replicas with amnesia have committed other entries at the positions that they lost."""

@@ -73,7 +73,7 @@ MUTANTS = (
         "adaptive-start-follows-a-later-view",
         "A view's first log must agree with a checkpoint that was fetched in order to enter it",
         "stretto.replication.rsm.log",
-        "if base < self.start and base + len(entries) < position:",
+        "if base + len(entries) < position == self.start:",
         "if base < self.start:",
         scenario("test_logs_of_two_views.py::test_start_of_an_abandoned_view_is_not_appended_to_a_checkpoint_of_a_later_view"),
     ),

@@ -42,6 +42,9 @@ class AmnesiaCheck(Part):
         Fetched entries may have been committed after that view; then the view is merely over, and no replica has forgotten anything.
         """
         state = self.state
+        if base + len(entries) < state.committed_in_view:  # needs no hash, so it also covers compacted entries
+            self.tell()
+            return True
         if not state.contradicts(base, base_hash, entries, state.committed):
             return False
         if state.contradicts(base, base_hash, entries, state.committed_in_view):

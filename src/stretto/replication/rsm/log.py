@@ -110,12 +110,12 @@ class Log:
     def contradicts(self, base: int, base_hash: bytes, entries: Sequence[Request], position: int) -> bool:
         """Whether a log with this hash at `base`, and these entries after it, lacks any of our entries up to `position`.
 
-        False if the logs cannot be compared at `position`. A log that begins before our start may also end early: a fetched checkpoint
+        False if the logs cannot be compared at `position`. If that is our start, the other log may also end earlier: a fetched checkpoint
         can be ahead of the log with which the current view started.
         """
         if position < max(base, self.start):
             return False
-        if base < self.start and base + len(entries) < position:
+        if base + len(entries) < position == self.start:
             return False
         running = base_hash
         for request in entries[: position - base]:
