@@ -127,3 +127,10 @@ def test_v2_takes_the_lower_of_memory_high_and_memory_max(tmp_path, high, maximu
 def test_fragments_of_address_space_count_for_at_most_half():
     heap = Heap(100 * MB, malloc_free_bytes=50 * MB, fragment_bytes=48 * MB)
     assert usage_of(Limit("", 200 * MB, 195 * MB, is_virtual=True), 150 * MB, heap, 0).free_bytes == 14 * MB
+
+
+@pytest.mark.parametrize(("unused_mb", "fragment_mb", "is_low"), [(13, 30, False), (13, 14, True), (8, 30, True)])
+def test_fragments_end_the_alarm_unless_it_would_be_raised_again(unused_mb, fragment_mb, is_low):
+    heap = Heap(30 * MB, malloc_free_bytes=fragment_mb * MB, fragment_bytes=fragment_mb * MB)
+    usage = usage_of(Limit("", 200 * MB, (200 - unused_mb) * MB, is_virtual=True), 60 * MB, heap, 0)
+    assert usage.is_low(was_low=True) == is_low

@@ -60,11 +60,17 @@ class Usage(NamedTuple):
     limit: Limit
     free_bytes: int
     reserve_bytes: int
+    uncounted_bytes: int = 0
+    """The fragments of address space that are not part of `free_bytes`."""
 
     @property
     def free_reserves(self) -> float:
         """The free memory as a multiple of the reserve."""
         return self.free_bytes / self.reserve_bytes
+
+    def is_low(self, *, was_low: bool) -> bool:
+        """Whether to ask for the alarm. Deleting scattered values frees only fragments, so all of them count towards ending it."""
+        return self.free_reserves < _RAISE or (was_low and self.free_bytes + self.uncounted_bytes < _CLEAR * self.reserve_bytes)
 
 
 def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: int) -> Usage:
@@ -78,11 +84,12 @@ def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: i
     reserve = max(MIN_RESERVE_BYTES, min(total // 4, _SAFE_RESERVE_BYTES), total // 10)
     if limit.is_virtual:
         free += heap.malloc_free_bytes - heap.fragment_bytes
-        gaps = heap.python_free_bytes + min(heap.fragment_bytes, max(0, free - checkpoint_bytes))
+        fragments = min(heap.fragment_bytes, max(0, free - checkpoint_bytes))
+        gaps, uncounted = heap.python_free_bytes + fragments, heap.fragment_bytes - fragments
     else:
-        gaps = _resident_gaps(anonymous_bytes, heap)
+        gaps, uncounted = _resident_gaps(anonymous_bytes, heap), 0
     free = max(0, free - checkpoint_bytes)
-    return Usage(limit, free + min(gaps, 2 * free), reserve)
+    return Usage(limit, free + min(gaps, 2 * free), reserve, uncounted)
 
 
 def _resident_gaps(anonymous_bytes: int, heap: Heap) -> int:
@@ -132,7 +139,7 @@ class MemoryMonitor:
         except (OSError, MemoryError) as error:  # the last measurement stays in effect
             host.failures.record("measuring memory", error)
         usage = self._usage
-        is_low = usage is not None and usage.free_reserves < (_CLEAR if self._is_low else _RAISE)
+        is_low = usage is not None and usage.is_low(was_low=self._is_low)
         if usage is not None and is_low and not self._is_low:
             logger.warning(f"memory is low: delete data, or raise the limit ({usage.limit.name})", extra={"details": self.metrics()})
         self._is_low = is_low
