@@ -59,7 +59,11 @@ class Counter:
 def variants(reply, n):
     """Replies that differ from this one in one field."""
     changes = {"view": reply.view + n, "position": reply.position + 1, "hash": bytes(16), "results": (encode(7),)}
-    changes |= {"life": 5} if type(reply) is QueryReply else {"session": reply.session + 1, "leader_only": not reply.leader_only}
+    changes |= (
+        {"life": 5}
+        if type(reply) is QueryReply
+        else {"session": reply.session + 1, "leader_only": not reply.leader_only, "has_slow_follower": True}
+    )
     return [replace(reply, **{name: value}) for name, value in (*changes.items(), ("number", reply.number + 1))]
 
 

@@ -49,13 +49,15 @@ def test_the_latest_view_says_whether_requests_go_to_the_leader_alone(announceme
     assert [destination for destination, _ in caller.port.sent] == destinations
 
 
-def test_a_client_sends_copies_beginning_with_the_leader_after_leader_only_has_expired():
+@pytest.mark.parametrize(("has_slow_follower", "destinations"), [(True, [1, 2, 0]), (False, [0, 1, 2])])
+def test_after_a_pause_a_client_multicasts_unless_a_follower_is_slow(has_slow_follower, destinations):
+    """Copies begin with the leader. They are unordered, so they could bring back a slow path that has ended."""
     caller = with_session("adaptive")
-    caller.hear(1, AdaptiveReply(1, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True))
+    caller.hear(1, AdaptiveReply(1, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True, has_slow_follower=has_slow_follower))
     caller.port.advance(100_000_000)
     caller.take_sent()
     request = caller.call()
-    assert [destination for destination, message in caller.port.sent if message == request] == [1, 2, 0]
+    assert [destination for destination, message in caller.port.sent if message == request] == destinations
 
 
 def test_a_previous_leader_cannot_ask_for_all_requests_after_another_has_announced_itself():

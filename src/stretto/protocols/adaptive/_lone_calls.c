@@ -24,7 +24,7 @@ typedef struct {
     long long n, majority, superquorum, max_bytes;
     long long since_operation, max_in_a_row, resumes_ns, min_timeout_ns;
     long long view, leader_only_until_ns, interval_ns;
-    int was_leader_only;
+    int has_slow_follower;
 
     /* The outstanding call; NULL if there is none. The replies so far agree with `first_reply`. */
     PyObject *call, *message, *replies, *first_reply;
@@ -36,7 +36,7 @@ static PyObject *call_type, *request_type, *query_type, *reply_type, *query_repl
 static long long reference_bytes, speculative_level, matched_level;
 
 static struct {
-    Py_ssize_t view, number, position, hash, results, session, level, leader_only, life, matched;
+    Py_ssize_t view, number, position, hash, results, session, level, leader_only, has_slow_follower, life, matched;
 } in_reply, in_query_reply;
 
 #define REPLY(object, name) FIELD_AT(object, in_reply.name)
@@ -96,7 +96,7 @@ transmit(LoneCalls *self, PyObject *request, PyObject *done, long long now_ns)
         return -1;
     if (now_ns < self->leader_only_until_ns)
         return send_to(self, leader, request);
-    if (!self->was_leader_only)
+    if (!self->has_slow_follower)
         return multicast(self, request);
     for (long long offset = 0; offset < self->n; offset++)
         if (send_to(self, (leader + offset) % self->n, request) < 0)
@@ -248,13 +248,13 @@ finish(LoneCalls *self, Kind *kind, PyObject *reply, PyObject *results)
 
 /* Learn where the next requests go. If the reply is declined afterwards, Python learns the same again. */
 static int
-note_route(LoneCalls *self, Replicas sender, long long view, int is_leader_only)
+note_route(LoneCalls *self, Replicas sender, long long view, PyObject *reply)
 {
     long long now_ns;
 
     if (sender == leader_of(self, view) && view >= self->view)
-        self->was_leader_only = is_leader_only;
-    if (is_leader_only && view >= self->view) {
+        self->has_slow_follower = REPLY(reply, has_slow_follower) == Py_True;
+    if (REPLY(reply, leader_only) == Py_True && view >= self->view) {
         if (!read_clock(self->read_clock, &now_ns) || __builtin_add_overflow(now_ns, self->interval_ns, &self->leader_only_until_ns))
             return declined();
         self->view = view;
@@ -271,7 +271,7 @@ take_reply(LoneCalls *self, PyObject *source, Replicas sender, PyObject *reply)
 
     if (!(read_number(REPLY(reply, view), &view) && view >= 0 && read_number(REPLY(reply, number), &number) &&
           PyObject_RichCompareBool(REPLY(reply, session), self->session, Py_EQ) > 0 &&
-          note_route(self, sender, view, REPLY(reply, leader_only) == Py_True) > 0))
+          note_route(self, sender, view, reply) > 0))
         return declined();
     if (self->call == NULL || !HAS_TYPE(self->message, request_type) || number != self->requests.number + 1) {
         self->requests.late_replies++;
@@ -333,7 +333,7 @@ parse_arguments(LoneCalls *self)
 
     return PyArg_ParseTuple(self->arguments, "OO(LLL)O!O!(LLp)L", &self->port, &self->read_clock, &self->n, &self->majority,
                             &self->superquorum, &PyTuple_Type, &requests, &PyTuple_Type, &queries, &self->view,
-                            &self->leader_only_until_ns, &self->was_leader_only, &self->interval_ns) &&
+                            &self->leader_only_until_ns, &self->has_slow_follower, &self->interval_ns) &&
            PyArg_ParseTuple(requests, "OOLLOOOO", &self->address, &self->session, &self->requests.number, &self->max_bytes, &self->stamp,
                             &self->entropy, &self->requests.set_timer, &self->requests.observer) &&
            PyArg_ParseTuple(queries, "OLLLLLOO", &self->cluster_tag, &self->queries.number, &self->since_operation, &self->max_in_a_row,
@@ -360,7 +360,7 @@ LoneCalls_new(PyTypeObject *type, PyObject *arguments, PyObject *Py_UNUSED(keywo
 static PyObject *
 LoneCalls_route(LoneCalls *self, void *Py_UNUSED(closure))
 {
-    return Py_BuildValue("LLO", self->view, self->leader_only_until_ns, self->was_leader_only ? Py_True : Py_False);
+    return Py_BuildValue("LLO", self->view, self->leader_only_until_ns, self->has_slow_follower ? Py_True : Py_False);
 }
 
 static int
@@ -430,7 +430,8 @@ PyInit__lone_calls(void)
           import_number("stretto.protocols.adaptive.messages", "MATCHED", &matched_level) &&
           import_number("stretto.core.results", "REFERENCE_BYTES", &reference_bytes) &&
           FIND(reply, view) && FIND(reply, number) && FIND(reply, hash) && FIND(reply, results) && FIND(reply, session) &&
-          FIND(reply, level) && FIND(reply, leader_only) && FIND(query_reply, view) && FIND(query_reply, number) &&
+          FIND(reply, level) && FIND(reply, leader_only) && FIND(reply, has_slow_follower) &&
+          FIND(query_reply, view) && FIND(query_reply, number) &&
           FIND(query_reply, position) && FIND(query_reply, hash) && FIND(query_reply, results) && FIND(query_reply, life) &&
           FIND(query_reply, matched)))
         return NULL;

@@ -41,6 +41,8 @@ class AdaptiveReply(Message, frozen=True, array_like=True, tag=32, gc=False):
     level: Annotated[int, Meta(ge=SPECULATIVE, le=COMMITTED)]
     leader_only: bool
     oldest_use: Position = 0
+    has_slow_follower: bool = False
+    """Set only by the leader: a slow follower keeps it on the slow path, which therefore outlasts a pause between requests."""
 
 
 class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
