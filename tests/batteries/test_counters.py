@@ -66,6 +66,7 @@ def test_a_counter_changes_only_as_it_was_expected() -> None:
     assert counters.read_counter("visitors") == 2**63 - 1
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_counters_can_be_replicated() -> None:
     check_service(Counters, max_examples=25)

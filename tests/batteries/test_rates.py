@@ -53,6 +53,7 @@ def test_impossible_limits_are_refused(size: int, refill_ms: int, count: int) ->
         local(RateLimits).take_tokens("api", size, refill_ms, count)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_limits_can_be_replicated() -> None:
     arguments = {"size": st.integers(1, 4), "refill_ms": st.sampled_from([0, 1, 86_400_000]), "count": st.integers(1, 3)}

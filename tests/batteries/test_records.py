@@ -81,6 +81,7 @@ def test_versions_and_expiry() -> None:
         records.write_record("a", b"", ttl_ms=0)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_records_can_be_replicated() -> None:
     versions, keys = st.sampled_from([None, None, 0, 1, 2]), st.sampled_from(["", "a", "ab"])

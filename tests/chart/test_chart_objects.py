@@ -8,7 +8,7 @@ from helm_client import REDIS, HelmError, helm, render
 
 from waiting import wait_for
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 
 CORE, APPS, POLICY = (f"/{group}/v1/namespaces/shop" for group in ("api", "apis/apps", "apis/policy"))
 ALL_PARTS = f"--set={REDIS},gateways.redis.tlsSecretName=tls,storage.className=fast,env[0].name=A,env[0].value=b,podAnnotations.a=b"

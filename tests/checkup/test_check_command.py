@@ -57,6 +57,7 @@ def healthy(check: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     return reports[-1]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_check_works_before_bootstrap_and_on_a_running_cluster(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     before = healthy(lambda: check(cluster, capsys, "--data", str(cluster.data[0])))
@@ -84,6 +85,7 @@ def test_check_works_before_bootstrap_and_on_a_running_cluster(cluster: LocalClu
     assert silent.endswith("Connection refused; start it, or run stretto check --serve on its machine")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_serve_is_refused_when_all_members_run(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.start()

@@ -67,6 +67,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
         LocalCluster(tmp_path).stop()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_kv_commands(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("get", "a") == (1, "", "stretto: 'a' has no value\n")
@@ -237,6 +238,7 @@ def store(directory: Path, capsys: pytest.CaptureFixture[str], *arguments: str) 
     return capsys.readouterr().out
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_replica_that_died_comes_back_from_the_others(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
@@ -252,6 +254,7 @@ def test_a_replica_that_died_comes_back_from_the_others(directory: Path, capsys:
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_the_loss_of_a_majority_in_memory_mode_is_reported(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
@@ -273,6 +276,7 @@ def test_the_loss_of_a_majority_in_memory_mode_is_reported(directory: Path, caps
     assert states(cluster) == ["running"] * 3
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_changed_durability_is_reported_and_loses_nothing(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, replicas in memory were said to be on disk; and data on disk was said to be lost, with advice that did not help."""
@@ -314,6 +318,7 @@ def test_data_on_disk_survives_a_restart_of_all_replicas(directory: Path, capsys
     assert "replica-0.data: is in use by another replica process" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
@@ -340,6 +345,7 @@ def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, ca
         assert LocalCluster(directory).start() == []
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_in_memory_cluster_is_recreated_after_a_membership_change(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
@@ -353,6 +359,7 @@ def test_in_memory_cluster_is_recreated_after_a_membership_change(directory: Pat
     assert run(["cluster", "status", str(directory)]) == 0
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, `up` waited for ever: for a replica that has left to be made a member again, or for the new one, without its data."""
@@ -400,6 +407,7 @@ def grown(directory, capsys):
             process.wait()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_up_says_that_it_takes_over_a_dead_member(grown, capsys):
     cluster, joined = grown
@@ -409,6 +417,7 @@ def test_up_says_that_it_takes_over_a_dead_member(grown, capsys):
     assert "has no data here; from now on its directory is" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_grown_cluster_without_a_majority_is_not_bootstrapped(grown, capsys):
     cluster, joined = grown
@@ -419,6 +428,7 @@ def test_grown_cluster_without_a_majority_is_not_bootstrapped(grown, capsys):
     assert "first save the state of the running replicas" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_remote_member_that_does_not_serve_is_not_reported_as_up(grown, capsys, monkeypatch):
     monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.1)
@@ -428,6 +438,7 @@ def test_remote_member_that_does_not_serve_is_not_reported_as_up(grown, capsys, 
     assert "started, but not in service" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_majority_serves_without_a_replica_whose_log_cannot_be_written(directory, capsys):
     cluster = init(directory, capsys, "--durability", "disk")
@@ -453,6 +464,7 @@ def states(cluster: LocalCluster) -> list[str]:
     return [cluster.state(index) for index in range(cluster.config.n)]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_damaged_data_is_refused_and_repaired_from_the_others(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
@@ -473,6 +485,7 @@ def test_damaged_data_is_refused_and_repaired_from_the_others(directory: Path, c
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
@@ -491,6 +504,7 @@ def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsy
     assert "running" not in states(cluster)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_failed_bootstrap_can_be_retried(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = loopback_config(3, "speculative", "stretto.core.state_machine:NullMachine", durability="disk")
@@ -504,6 +518,7 @@ def test_failed_bootstrap_can_be_retried(directory: Path, capsys: pytest.Capture
     assert run(["cluster", "down", str(directory)]) == 0
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_up_waits_for_a_slowly_loading_replica(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -548,6 +563,7 @@ def test_suspended_replica_shows_as_silent_and_down_stops_it(directory: Path, mo
     assert cluster.state(0) == "stopped"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_up_does_not_report_a_silent_replica_as_up(
     directory: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -578,6 +594,7 @@ def test_port_in_use_is_reported_with_its_owner(directory: Path, capsys: pytest.
     assert states(cluster) == ["stopped"] * 3
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_copied_directory_is_a_separate_cluster(running: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     copy = tmp_path / "copy"

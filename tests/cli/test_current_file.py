@@ -20,6 +20,8 @@ from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.ports import free_ports
 from waiting import wait_for
 
+pytestmark = pytest.mark.processes
+
 
 class Deployment:
     """Up to five replicas, A to E, that share one configuration file."""

@@ -63,6 +63,7 @@ def test_info_records_reach_the_log_and_a_faulty_one_fails_no_call(config, tmp_p
     assert "too detailed" not in lines
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_moved_service_is_named_and_the_remedy_works(config, tmp_path):
     assert sell(tmp_path) == 1

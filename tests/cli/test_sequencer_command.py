@@ -37,6 +37,7 @@ def test_a_protocol_without_sequencers(tmp_path: Path, capsys: pytest.CaptureFix
     assert "there is no sequencer 0; speculative has none" in refusal(config, tmp_path, capsys, "0")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_cluster_goes_on_when_its_sequencer_is_killed_and_takes_it_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     directory = tmp_path / "cluster"

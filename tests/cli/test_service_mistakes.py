@@ -56,6 +56,7 @@ def source(tmp_path, monkeypatch):
     LocalCluster(tmp_path).stop()
 
 
+@pytest.mark.processes
 def test_commands_name_a_mutable_attribute(source):
     source.write_text(SHOP.replace("Account()", "iter(range(9))"))
     for command in ("cluster init --service shop:Shop", "cluster up", "status"):
@@ -65,6 +66,7 @@ def test_commands_name_a_mutable_attribute(source):
         assert "UserWarning" not in output
 
 
+@pytest.mark.processes
 def test_the_steps_in_the_refusal_recover_a_killed_cluster(source):
     source.write_text(SHOP)
     run("cluster init --service shop:Shop --durability disk")

@@ -20,6 +20,7 @@ def test_the_command_wants_each_group_once_with_its_file(arguments, tmp_path):
     assert (status, "NAME=FILE" in errors or "only once" in errors) == (2, True)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_repair_after_the_first_group_was_restored(tmp_path):
     def run(*arguments):

@@ -12,6 +12,7 @@ from stretto.lab.bench import turns
 from stretto.lab.bench.launcher import command_for
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_turns_run_on_the_flat_layout(tmp_path):
     command = command_for(turns, "{}", "adaptive", "", "parts", "")

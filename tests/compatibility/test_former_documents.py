@@ -13,7 +13,7 @@ from former import ROOT, source_of
 from stretto.core.config import load_config
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
-pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("pages")]
+pytestmark = [pytest.mark.processes, pytest.mark.thorough, pytest.mark.xdist_group("pages")]
 
 LISTED = re.compile(r"^# (\w+\.py)\n", re.MULTILINE)
 

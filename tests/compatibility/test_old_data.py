@@ -18,6 +18,8 @@ from stretto.redis.store import RedisStore
 from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
 
+pytestmark = pytest.mark.processes
+
 
 def recordings(name):
     """Run a test for each commit that has recorded this cluster."""

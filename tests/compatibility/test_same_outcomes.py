@@ -21,6 +21,7 @@ for command in [["FLUSHALL"], *commands, *([name, name, *pairs] for name in ("HS
 """Executes each command twice, since many change nothing the second time."""
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_version_1_of_the_redis_store_counts_the_same_commands_as_changes(tmp_path):
     command = [sys.executable, "-c", PROGRAM, ROOT / "tests/redis/recorded/version-1.json.zz"]

@@ -21,7 +21,7 @@ from stretto.runtime.server.sd_notify import ANSWERS_S
 from stretto.security.keys import new_keyring, write_keys
 from waiting import wait_for
 
-pytestmark = [pytest.mark.thorough, pytest.mark.own_python]
+pytestmark = [pytest.mark.processes, pytest.mark.thorough, pytest.mark.own_python]
 
 REPLICAS = range(3)
 MISMATCH = "uses message version 2, and this release uses version 3"

@@ -44,6 +44,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
 SHOWN = [name for name in NAMES if name != "small/__init__.py"]  # a protocol; see test_small.py
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", all_if_thorough(SHOWN, "counter.py", "chain/__init__.py"))
 def test_the_commands_print_what_is_shown(name: str, folder: Path) -> None:

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.xdist_group("pages")
 ROOT = Path(__file__).parent.parent.parent
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_no_call_fails_while_the_replicas_get_a_new_release() -> None:
     folder = ROOT / "examples" / "upgrade"

@@ -28,6 +28,7 @@ ARGUMENTS: dict[type[Service], Arguments] = {
 }
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("service", ARGUMENTS, ids=lambda service: service.__name__)
 def test_example_service_can_be_replicated(service: type[Service]) -> None:

@@ -73,6 +73,7 @@ def kill_leader(replicas):
     return False
 
 
+@pytest.mark.processes
 @pytest.mark.own_python
 def test_own_tests_pass(folder):
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=folder, check=True, timeout=120)

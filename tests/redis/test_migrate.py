@@ -118,6 +118,7 @@ def contents(client: redis.Redis) -> dict[bytes, object]:
     return found
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_everything_comes_into_the_cluster_and_back(cluster: Server, real: redis.Redis) -> None:
     fill(real)
@@ -197,6 +198,7 @@ def test_a_stream_that_never_had_an_entry_is_copied_and_lost_pending_entries_are
     assert ours.xadd("empty", {"first": 1}, "0-1") == b"0-1"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("slow", ["PTTL", "PEXPIRE"])
 def test_a_slow_copy_changes_no_expiry(cluster, real, slow):
@@ -236,6 +238,7 @@ def test_a_copy_keeps_the_millisecond_of_expiry(cluster, real, direction):
     assert asking.execute() == list(ends.values())
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(("there_s", "back_s"), [(0.15, 0.15), (0.3, 0), (0, 0.3)])
 def test_a_distant_server_changes_no_expiry(cluster, real, there_s, back_s):
@@ -277,6 +280,7 @@ def test_a_value_that_is_refused_leaves_the_one_that_is_there(cluster: Server, r
     assert cluster.client().keys() == [b"large"]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_database_that_the_target_lacks_is_found_before_anything_is_copied(cluster):
     cluster.client().flushall()
@@ -288,6 +292,7 @@ def test_a_database_that_the_target_lacks_is_found_before_anything_is_copied(clu
     assert "has no database 17" in errors
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_usage_errors_are_reported_in_one_line(cluster: Server, real: redis.Redis) -> None:
     def reason(url: str) -> str:
@@ -303,6 +308,7 @@ def test_usage_errors_are_reported_in_one_line(cluster: Server, real: redis.Redi
     assert "does not accept the password" in reason(url_of(real).replace("//", "//:wrong@"))
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Redis) -> None:
     real.mset({f"key {number}": "x" * 1_000 for number in range(50_000)})
@@ -319,6 +325,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Re
     assert 0 < target.dbsize() < 50_000
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_leftovers_of_an_interrupted_copy_are_not_part_of_the_next(cluster: Server, real: redis.Redis) -> None:
     real.rpush("jobs", "a", "b")
@@ -461,6 +468,7 @@ def test_values_whose_pages_are_too_large_for_a_reply_are_exported(real, monkeyp
     assert [*map(sorted, found), [fields[b"f"] for _, fields in real.xrange("x")]] == [texts] * 5
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_draft_in_the_source_replaces_no_value(cluster: Server, real: redis.Redis) -> None:
     names = [f"jobs {number}" for number in range(20)]

@@ -183,6 +183,7 @@ needs_server = pytest.mark.skipif(
 )
 
 
+@pytest.mark.processes
 @needs_server
 @pytest.mark.parametrize("only", ["", "^stream|^generic"])
 @pytest.mark.thorough
@@ -191,6 +192,7 @@ def test_replies_are_those_of_a_real_redis(only: str) -> None:
     assert compare(seed=20, seconds=SECONDS, report=reported.append, only=only) > 100, "\n".join(reported)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @needs_server
 @pytest.mark.parametrize("only", ["SORT", "GEO"])
@@ -199,6 +201,7 @@ def test_commands_that_need_many_tries(only: str) -> None:
     assert compare(seed=21, seconds=SECONDS, report=reported.append, only=only) > 100, "\n".join(reported)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @needs_server
 def test_geo_searches_among_many_points_match_redis_in_order() -> None:

@@ -23,7 +23,7 @@ from gateways import Server, config_of, serving
 from stretto.runtime.net.ports import free_ports
 from support.task_workers import COUNT, SQUARES, wait_for_port, working
 
-pytestmark = pytest.mark.xdist_group("redis programs")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis programs")]
 
 
 @pytest.fixture(scope="module")

@@ -53,6 +53,7 @@ def blocking(seed: int) -> list[bytes]:
     return drawing.command()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_store_can_be_replicated() -> None:
     batches = st.integers(0, 1 << 32).map(commands)

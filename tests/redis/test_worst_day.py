@@ -28,7 +28,7 @@ from stretto.runtime.net.ports import free_ports
 from support.task_workers import COUNT, SQUARES, wait_for_port, working
 from waiting import wait_for
 
-pytestmark = [pytest.mark.xdist_group("redis programs"), pytest.mark.thorough]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis programs"), pytest.mark.thorough]
 
 NODE, RUBY = Path(__file__).with_name("node"), Path(__file__).with_name("ruby")
 needs_node = pytest.mark.skipif(

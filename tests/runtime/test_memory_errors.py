@@ -33,6 +33,7 @@ TESTS = (
 )
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.own_python
 @pytest.mark.parametrize("selection", [pytest.param([], id="quick"), pytest.param(["--thorough"], id="all", marks=pytest.mark.release)])

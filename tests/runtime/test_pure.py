@@ -32,6 +32,7 @@ finally:
 """
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.own_python
 def test_a_cluster_serves_calls_and_loads_no_c_extension(tmp_path):

@@ -351,6 +351,7 @@ class Everything(Service):
         self.others[0][0].count += 1
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_check_service_draws_everyday_types():

@@ -179,11 +179,13 @@ class CountsInAttribute(Counter):
         self.calls = 1
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_good_service_passes() -> None:
     check_service(Counter, max_examples=30)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("service", "text"),
@@ -211,6 +213,7 @@ def test_unreplicable_services_are_detected(service: type[Service], text: str) -
     assert f"seed 0: check_service({service.__name__}, seed=0) finds it again" in caught.value.__notes__
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_arguments_can_be_given() -> None:
     check_service(HasBug, arguments={"divide": {"by": st.integers(1, 5)}}, max_examples=20)
@@ -249,6 +252,7 @@ class Sleeps(Counter):
         time.sleep(1e6)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(("service", "call"), [(Seats, r"open_show\(count=\d{5,}\)"), (Sleeps, r"wait\(\)")])
 def test_an_operation_that_does_not_end_is_named(service, call):
@@ -256,6 +260,7 @@ def test_an_operation_that_does_not_end_is_named(service, call):
         check_service(service, operation_seconds=0.2)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_methods_that_never_succeed_are_named():
     with pytest.warns(UserWarning, match=r"these methods never succeeded.*: buy \(ApplicationError: there is no seat -?\d+\); draw"):

@@ -25,7 +25,9 @@ def may_sample(directory):
     return shutil.which("perf") is not None and subprocess.run(probe, capture_output=True, check=False).returncode == 0
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
+@pytest.mark.release
 def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -44,7 +46,9 @@ def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypa
     wait_for(lambda: alive(tmp_path) == [], "all processes end")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
+@pytest.mark.release
 def test_many_calls_are_compared_with_other_code(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -58,7 +62,9 @@ def test_many_calls_are_compared_with_other_code(capsys, monkeypatch, tmp_path):
     wait_for(lambda: alive(tmp_path) == [], "all processes end")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
+@pytest.mark.release
 def test_the_samples_of_a_loop_in_python_are_in_the_interpreter(tmp_path):
     if not may_sample(tmp_path):
         pytest.skip("perf is not installed, or may not sample")

@@ -57,6 +57,7 @@ def check_nothing_is_left(temp_root: Path) -> None:
     assert str(temp_root) not in Path("/proc/self/mounts").read_text()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))
@@ -74,6 +75,7 @@ def test_a_cluster_survives_torture(capsys: pytest.CaptureFixture[str], temp_roo
     check_kept(Path("kept"), report)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     faults = "member,kill,pause,wipe"
@@ -86,6 +88,7 @@ def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], te
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_restore_after_a_change_of_members_loses_nothing(capsys, temp_root):
     options = ["--seed", "1", "--durability", "disk", "--faults", "member,restore", "--rate", "300"]
@@ -95,6 +98,7 @@ def test_a_restore_after_a_change_of_members_loses_nothing(capsys, temp_root):
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_protocol_with_fixed_members_skips_their_change(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     assert run(["torture", "--protocol", "nopaxos", "--seconds", "1", "--seed", "4", "--faults", "member"]) == 2
@@ -112,6 +116,7 @@ def check_kept(kept: Path, report: dict[str, Any]) -> None:
     assert {path.name for path in kept.iterdir()} >= {"cluster.toml", "replica-0.log", "replica-1.log", "replica-2.log"}
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     report = tortured(capsys, lambda report: report["checked"] > 50, 5, "--redis", "--seed", "5", "--faults", "kill,pause")
@@ -121,6 +126,7 @@ def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(cap
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_without_root_it_uses_loopback_and_reports_skipped_faults(
     capsys: pytest.CaptureFixture[str], temp_root: Path, monkeypatch: pytest.MonkeyPatch
@@ -135,6 +141,7 @@ def test_without_root_it_uses_loopback_and_reports_skipped_faults(
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_report_is_printed_as_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*TORTURE, "--seconds", "1", "--seed", "3", "--faults", "pause"]) == 0
@@ -208,6 +215,7 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("arguments", "message"),
@@ -232,6 +240,7 @@ def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], t
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     """Whether it goes on in time depends on this machine; that it is said does not."""
@@ -251,6 +260,7 @@ def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureF
     check_nothing_is_left(temp_root)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_transactions_over_groups_survive_torture(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     faults = {"killed client", "moved range", "silent group"}
@@ -269,6 +279,7 @@ def test_groups_have_their_own_faults(capsys: pytest.CaptureFixture[str]) -> Non
     assert "leave --faults and --degrade out" in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))

@@ -32,6 +32,7 @@ def quick_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.fuzzing.hunt.get_context", get_context)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "5", "--workers", "1", "--json"]) == 0
@@ -40,6 +41,7 @@ def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert totals["operations"] > 0
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_runs_cycle_through_all_protocols(capsys: pytest.CaptureFixture[str]) -> None:
     names = protocol_names()
@@ -52,6 +54,7 @@ def test_runs_cycle_through_all_protocols(capsys: pytest.CaptureFixture[str]) ->
     assert "1 replicas: 2" in printed
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_protocols_run_without_a_fault_that_they_cannot_have(capsys: pytest.CaptureFixture[str]) -> None:
     protocols = ["--protocol", "multipaxos", "--protocol", "nopaxos"]
@@ -75,6 +78,7 @@ def test_a_fault_that_no_protocol_can_have_is_refused(options: list[str], reason
     assert reason in capsys.readouterr().err
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_budget_of_operations_gives_the_same_runs_each_time(capsys: pytest.CaptureFixture[str]) -> None:
     fuzz = ["fuzz", "--protocol", "unreplicated", "--protocol", "multipaxos", "--seed", "13", "--operations", "300", "--json"]
@@ -115,6 +119,7 @@ class Forked(NullMachine):
 """
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_violation_exits_with_1_and_is_reproducible(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -149,6 +154,7 @@ def test_violation_exits_with_1_and_is_reproducible(
     assert [finding["spec"] for finding in totals["violations"]] == [small]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_corpus_keeps_runs_with_new_coverage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fuzz = ["fuzz", "--seed", "5", "--workers", "1", "--corpus", str(tmp_path), "--json"]
@@ -232,6 +238,7 @@ def without_end(spec: SimulationSpec) -> SimulationResult:
     raise AssertionError(spec)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_run_that_takes_too_long_is_given_up_after_the_deadline() -> None:
     began = monotonic()

@@ -30,6 +30,7 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.reproduction.experiments.messages._SESSIONS", 4)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_reproduction(tmp_path: Path, costs_file: Path, tiny: None, capsys: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "out"

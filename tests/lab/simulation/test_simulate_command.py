@@ -33,6 +33,7 @@ def test_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert "throughput" in capsys.readouterr().out
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_files_replay_to_the_byte_in_another_process(tmp_path: Path) -> None:
     """Another process has another hash seed, so an order that rests on hashes would show."""

@@ -21,6 +21,7 @@ def tracing():
         pytest.skip(str(error))
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("chosen", all_if_thorough([",".join(EACH[:2]), ",".join(EACH)], ",".join(EACH[:2])))
 def test_no_error_kills_or_hangs_a_process(tracing, capsys, tmp_path, monkeypatch, chosen):
@@ -31,6 +32,7 @@ def test_no_error_kills_or_hangs_a_process(tracing, capsys, tmp_path, monkeypatc
     assert all(each["injected"] and each["bad"] is None for each in tried)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_failed_write_of_data_may_stop_a_replica(tracing, capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -54,6 +56,7 @@ def test_kinds_are_selected_by_prefix():
         kinds("memory", ["replica:accept"])
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_routine_administration_does_not_affect_clients(capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

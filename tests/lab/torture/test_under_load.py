@@ -70,6 +70,7 @@ def view(cluster: LocalCluster) -> int:
     return max((int(answer["view"]) for answer in answers if answer is not None), default=0)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
 @pytest.mark.flaky(reason="compares the throughput of two periods, between which the load of other tests may change")

@@ -43,6 +43,7 @@ def contents(ask, key):
     return sorted(found) if kind in (b"set", b"hash") else found
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @needs_server
 @pytest.mark.parametrize("most", [600, pytest.param(3_000, marks=pytest.mark.thorough)])

@@ -72,6 +72,7 @@ def test_replies_are_those_of_a_real_redis(server):
     assert asked(server.port) == expected
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_expiry_is_notified_without_access_to_the_key(server):
     client = server.client()

@@ -48,6 +48,7 @@ def test_a_setting_behind_a_large_reply_is_read(server, client):
     assert behind_a_large_reply(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_keys_expire_faster_than_the_writes_of_clients_remove_them(server, client):
     keys, writes = 50 * MAX_EXPIRED, 0

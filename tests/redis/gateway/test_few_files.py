@@ -8,6 +8,7 @@ import pytest
 from gateways import config_of, serving
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_leaking_pool_disturbs_no_other_client(tmp_path):
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as server, server.client() as client, ExitStack() as leaked:

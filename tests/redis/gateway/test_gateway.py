@@ -114,6 +114,7 @@ def test_counters_of_many_clients(server: Server) -> None:
     assert server.client().get("count") == b"80"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_client_waits_for_an_element(server: Server, client: redis.Redis) -> None:
     def pair(*items: object) -> object:
@@ -299,6 +300,7 @@ def test_a_refused_command_discards_its_transaction(server: Server) -> None:
     connection.close()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_large_values_and_too_large_ones(client: redis.Redis) -> None:
     value = b"x" * 5_000_000
@@ -350,6 +352,7 @@ def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_client_that_does_not_read_is_paused(server: Server, client: redis.Redis) -> None:
     client.set("large", b"x" * 1_000_000)
@@ -387,6 +390,7 @@ def test_a_transaction_without_end_is_refused(server: Server, client: redis.Redi
     connection.close()
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_subscriber_that_does_not_read_is_closed(server: Server, client: redis.Redis) -> None:
     before = resident_bytes(server.process.pid)
@@ -428,6 +432,7 @@ def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> 
     wait_for(lambda: client.info("clients")["connected_clients"] < 20)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_ten_thousand_idle_connections(server: Server) -> None:
     """One more is refused, and nobody else is disturbed."""
@@ -548,6 +553,7 @@ def test_nothing_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
         assert numbers == list(range(1, 101))
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_command_retried_after_a_timeout_runs_at_most_twice(tmp_path):
     """As with a Redis that hangs: the first one was sent, and the last one, whose client still waits. Others see it, too, and only wait."""
@@ -592,6 +598,7 @@ def test_a_command_may_come_one_byte_at_a_time_and_half_of_one_does_nothing(serv
     assert client.get("a") == b"1"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_pipeline_may_be_sent_as_a_whole_before_any_reply_is_read(server):
     """As redis-py does. The commands, and their replies too, are more than the buffers of the sockets hold."""
@@ -601,6 +608,7 @@ def test_a_pipeline_may_be_sent_as_a_whole_before_any_reply_is_read(server):
         assert all(read_reply(stream) == ("$", text) for _ in range(3_000))
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_client_that_sends_without_end_and_never_reads_is_closed(server):
     commands = wire(b"ECHO", b"x" * 10_000) * 100

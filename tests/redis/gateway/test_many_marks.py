@@ -31,6 +31,7 @@ def forget_marks(server):
             watching.call(command)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     ("blocking", "bringing"),
@@ -67,6 +68,7 @@ def test_exec_fails_after_a_watch_that_has_failed(server, client, keys):
             assert client.get("k") == count
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_subscribers_are_disconnected_when_the_events_are_too_large(server, client):
     with closing(Connection(server.port)) as subscriber, closing(Connection(server.port)) as watching:

@@ -24,7 +24,7 @@ from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.services.service import ServiceCodec
 from waiting import wait_for
 
-pytestmark = pytest.mark.xdist_group("redis several gateways")
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis several gateways")]
 
 
 COMMANDS: dict[str, Callable[..., Any]] = {

@@ -58,6 +58,7 @@ else:
 """
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(("main_kb", "thread_kb"), [(8_192, 0), (1_024, 0), (8_192, 256), (8_192, 4_096)])
 def test_a_script_gets_an_error_on_any_stack(main_kb, thread_kb):

@@ -19,6 +19,7 @@ print(runtime.run(rules_of(5), script, script, [], [], runtime._NOWHERE), ctypes
 """
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.skipif(not (shutil.which("localedef") and Path("/usr/share/i18n/locales/tr_TR").exists()), reason="needs Debian's locales")
 def test_a_script_ignores_the_locale_and_leaves_it_as_it_was(tmp_path):

@@ -12,6 +12,7 @@ from stretto.cli import skip
 LONG = b"redis.call('DEL', 'precious') for _ = 1, 90000 do redis.call('SORT', 'list', 'LIMIT', 0, 1) end"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_all_commands_of_a_skipped_call_fail(tmp_path):
     config = config_of(1, protocol="adaptive")

@@ -146,6 +146,7 @@ def test_open_file_limit_is_not_treated_as_a_full_disk(tmp_path, monkeypatch):
         assert (tmp_path / BALLAST).stat().st_size > size
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_blocked_write_happens_once_and_shutdown_ends_the_wait(small_disks):
     directory, loop = small_disks("data", 2), asyncio.new_event_loop()
@@ -222,6 +223,7 @@ def test_later_checkpoint_supersedes_a_postponed_one(small_disks):
     assert set(records_in(directory)) <= {3, 4}
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_start_waits_for_space_for_a_copy_of_the_data(small_disks):
     directory, loop = small_disks("data", 4), asyncio.new_event_loop()
@@ -324,6 +326,7 @@ def members(cluster):
     return [{"state": "running", "metrics": cluster.metrics(index)} for index in range(cluster.config.n)]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_full_disk_accepts_deletes_and_recovers_without_a_restart(tmp_path, small_disks):
     disk = small_disks("replica-0.data", 2)
@@ -355,6 +358,7 @@ def put_jobs_until_refused(client, size):
     return numbers
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize(("megabytes", "size"), [(2, 20_000), pytest.param(20, 60_000, marks=pytest.mark.thorough)])
 def test_a_queue_is_drained_on_full_disks(tmp_path, small_disks, megabytes, size):
@@ -380,6 +384,7 @@ def test_a_queue_is_drained_on_full_disks(tmp_path, small_disks, megabytes, size
         assert cluster.end() == [0, 0, 0]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 @pytest.mark.parametrize("small", [0, 2], ids=["leader", "follower"])
@@ -400,6 +405,7 @@ def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol
         assert cluster.end() == [0, 0, 0]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_observer_reports_waiting_for_space(tmp_path, small_disks, capsys, monkeypatch):
     monkeypatch.setattr("stretto.replication.reconfig.members._LATE_NS", 1 << 50)  # else the member lists a silent observer for a second
@@ -461,6 +467,7 @@ def test_a_full_disk_takes_a_batch_of_small_operations(sizes, room_bytes, fits):
     assert _fits(SimpleNamespace(operations=[bytes(size) for size in sizes]), room_bytes) is fits
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_a_streamed_checkpoint_waits_for_the_disk_and_is_requested_again_after_a_full_one(small_disks, monkeypatch):
     monkeypatch.setattr("stretto.runtime.datadir.disk._AGAIN_S", 0.01)

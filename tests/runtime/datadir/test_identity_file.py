@@ -103,6 +103,7 @@ def units(tmp_path: Path) -> Iterator[Units]:
         units.kill(*list(units.processes))
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_same_command_line_bootstraps_and_recovers(units: Units) -> None:
     units.start(0, 1, 2)
@@ -117,6 +118,7 @@ def test_same_command_line_bootstraps_and_recovers(units: Units) -> None:
         assert store.get(b"a") == b"1"
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_majority_without_state_reports_the_remedy(units: Units) -> None:
     units.start(0, 1, 2)
@@ -132,6 +134,7 @@ def test_majority_without_state_reports_the_remedy(units: Units) -> None:
     wait_for(lambda: units.serve(0, 1, 2), "they start anew")
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_replica_with_another_cluster_id_exits_with_an_error(units: Units) -> None:
     units.start(0, 1, 2)

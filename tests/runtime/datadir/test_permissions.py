@@ -61,6 +61,7 @@ def test_log_is_private_before_and_after_rotation(tmp_path: Path) -> None:
     assert (mode(rotated), mode(log)) == (0o600, 0o600)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_cluster_keeps_data_logs_and_backups_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -11,6 +11,7 @@ from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_membership_change_resumes_when_files_can_be_opened(tmp_path, clusters):
     config = loopback_config(3, "adaptive", "stretto.core.state_machine:NullMachine", http=True)

@@ -145,6 +145,7 @@ def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkey
     play(replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file)), scenario)
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 def test_http_endpoints_survive_a_missing_key_file_and_a_moved_member(tmp_path, clusters):
     write_keys(keys := tmp_path / "ring", new_keyring())

@@ -19,6 +19,8 @@ from stretto.core.config import Timeouts
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
+pytestmark = pytest.mark.processes
+
 TIMEOUTS = Timeouts(leader_timeout_ms=200, view_change_timeout_ms=400, max_operation_ms=600_000, request_timeout_ms=300_000)
 """Long enough for a busy machine."""
 

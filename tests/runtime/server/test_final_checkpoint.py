@@ -23,7 +23,7 @@ from stretto.security.keys import new_keyring, write_keys
 from stretto.storage.backup import read_header, read_records
 from waiting import wait_for
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 
 SERVICE = """
 import os, pathlib, sys, time

@@ -26,6 +26,7 @@ def is_stored(client, number):
     return True
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.own_python
 @pytest.mark.parametrize("durability", ["memory", "disk"])

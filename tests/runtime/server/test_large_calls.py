@@ -35,6 +35,7 @@ class Cluster:
         return [(state["metrics"] or {}).get(name, -1) for state in self.processes.status()]
 
 
+@pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
 def test_others_are_served_while_large_results_travel(clusters: list[LocalCluster], tmp_path: Path, protocol: str) -> None:

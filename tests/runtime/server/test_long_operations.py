@@ -19,6 +19,8 @@ from stretto.core.config import Timeouts
 from stretto.lab.torture.slow_syncs import slower_syncs
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
+pytestmark = pytest.mark.processes
+
 TIMEOUTS = Timeouts(leader_timeout_ms=800, view_change_timeout_ms=800, request_timeout_ms=60_000)
 """Long enough for a busy machine, and much shorter than what is done here."""
 
