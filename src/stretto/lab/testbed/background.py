@@ -5,7 +5,7 @@ group's multicasts come down from the roots, if such a link also leads to a host
 queues, so links between switches are loaded. On a host's own link all messages share one queue.
 
 The idle hosts of other racks whose packets use that link share its load. Each sends the bursts that the model draws
-(`network.model.traffic`), at the rate of its own link, so that bursts of several hosts meet in the link's queue. A few seconds of traffic
+(`lab.packets.traffic`), at the rate of its own link, so that bursts of several hosts meet in the link's queue. A few seconds of traffic
 are drawn and repeated. Packets that overflow earlier queues do not reach the link, so it carries a little less than requested.
 """
 

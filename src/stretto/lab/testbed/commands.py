@@ -77,7 +77,8 @@ class Change(msgspec.Struct, frozen=True):
 class State(msgspec.Struct, frozen=True):
     """The state of a controller: its design and groups, and the failures that it sees.
 
-    `failed` has switches, and links by their first ends; `cut` is that of `network.controller`; `changes` is the number of the last change.
+    `failed` has switches, and links by their first ends; `cut` is that of `multicast.controller`;
+    `changes` is the number of the last change.
     """
 
     design: Design

@@ -1,7 +1,7 @@
 """The controller of a testbed: keeps the tables of all switches up to date with the groups, the design and the failures.
 
 If a port goes down at either end of a link, the link has failed; if the connection to a switch is lost, the switch has failed.
-`network.controller`, which the model uses too, computes the rules. They are installed in the order that `changes` gives.
+`multicast.controller`, which the model uses too, computes the rules. They are installed in the order that `changes` gives.
 """
 
 from __future__ import annotations
