@@ -17,6 +17,7 @@ from stretto.replication.replica import Replica
 DOCS = Path(__file__).parent.parent / "docs" / "explanation"
 PAGES = {"speculative": "speculative", "adaptive": "adaptive", "nopaxos": "baselines", "multipaxos": "baselines", "fastpaxos": "baselines"}
 EVERY = "every protocol"
+EXTEND_MULTIPAXOS = {"adaptive", "fastpaxos"}
 STATUSES = {ANY_STATUS: "any", IN_SERVICE: "in service", IN_VIEW: "in its view", HAS_STATE: "in service, BOOTSTRAPPING"}
 NOT_FOR_REPLICAS = {
     "BeginReply",
@@ -81,7 +82,10 @@ def expected(name: str) -> str:
     """The table that belongs behind a marker."""
     if name == EVERY:
         return table(PEER_RULES)
-    return table({kind: rule for kind, rule in rules_of(name).items() if kind not in PEER_RULES})
+    rules = rules_of(name)
+    shared = rules_of("multipaxos") if name in EXTEND_MULTIPAXOS else PEER_RULES
+    assert {kind: rules.get(kind) for kind in shared} == shared, f"the page says that {name} shares these rules"
+    return table({kind: rule for kind, rule in rules.items() if kind not in shared})
 
 
 @pytest.mark.parametrize("name", [*PAGES, EVERY])
