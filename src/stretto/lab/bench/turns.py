@@ -99,10 +99,10 @@ class _Parts:
             return function
         spent_ns = self.spent_ns
 
-        def timed(*arguments: Any) -> Any:
+        def timed(*arguments: Any, **options: Any) -> Any:
             began_ns = thread_time_ns()
             try:
-                return function(*arguments)
+                return function(*arguments, **options)
             finally:
                 spent_ns[part] += thread_time_ns() - began_ns
 
