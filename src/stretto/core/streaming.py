@@ -49,7 +49,7 @@ class StreamingPort(Protocol):
 
 
 class LazyRecords(Sequence[Any]):
-    """`length` records, which each iteration reads anew. Any other access takes linear time."""
+    """`length` records, which each iteration reads again. Any other access takes linear time."""
 
     def __init__(self, read: ReadRecords, length: int) -> None:
         self._read = read

@@ -27,7 +27,7 @@ _MAX_ITEMS = 100
 """How many items of a tuple are searched. A large table must not delay a replica."""
 
 _MAX_FINGERPRINT_BYTES = 65_536
-"""A larger object has no fingerprint, since a replica takes them anew for each status report."""
+"""A larger object has no fingerprint, since a replica computes them for each status report."""
 
 
 def plain_attributes(service: Any) -> dict[str, Any]:

@@ -92,7 +92,7 @@ class CallInspector:
 
     def _encode(self, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any], path: str, value: Any) -> bytes:
         encoded = encode(value)
-        with suppress(Exception):  # whoever reads the value gets that error
+        with suppress(Exception):  # a call that reads the value gets that error
             self._pending += self._losses(paired_parts(value, decode(encoded), path))
         return encoded
 
