@@ -142,7 +142,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="write the files that tests compare with (transcripts, tables of the gate), do not compare them",
+        help="write the transcripts that tests compare with, do not compare them",
     )
     parser.addoption("--thorough", action="store_true", help="also run the tests with the marks `thorough` and `processes`")
     parser.addoption("--megabytes", type=int, help="how large the state is, in tests that measure with a large one")
