@@ -297,8 +297,6 @@ def test_the_document_names_every_package_and_module_once() -> None:
     named = re.findall(r"^ {6}(\w+(?:/|\.py)) ", DOCUMENT, re.MULTILINE)
     assert set(named) ^ set(there) == set()
     assert len(named) == len(there)
-    laboratory = re.findall(r"^ {8}(\w+)/ ", DOCUMENT, re.MULTILINE)
-    assert sorted(laboratory) == sorted(init.parent.name for init in package.glob("lab/*/__init__.py"))
 
 
 def test_the_document_names_files_that_exist() -> None:

@@ -24,8 +24,8 @@ def test_every_torture_degradation_is_implemented() -> None:
 def test_the_document_has_the_same_table() -> None:
     document = (Path(__file__).parents[3] / "docs" / "lab" / "checking.md").read_text(encoding="utf-8")
     for name, (what, not_simulated, not_real) in DEGRADATIONS.items():
-        real, simulated = (f"no: {reason}" if reason else "yes" for reason in (not_real, not_simulated))
-        assert f"| `{name}` | {what} | {real} | {simulated} |" in document
+        only_in = "`torture` " if not_simulated else "simulations " if not_real else ""
+        assert f"| `{name}` | {what} | {only_in}|" in document
 
 
 def test_watch_measures_the_longest_gap_between_replies(monkeypatch: pytest.MonkeyPatch) -> None:
