@@ -10,7 +10,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping
 from itertools import chain, islice, pairwise
-from os.path import commonprefix
 from typing import Any, Final
 
 import msgspec
@@ -118,6 +117,11 @@ class PackedDict(MutableMapping[bytes, bytes]):
         self._bounds[chunk_index:chunk_index] = bounds
 
 
+def _shortest_bound(lower: bytes, upper: bytes) -> bytes:
+    """The shortest prefix of `upper` that is greater than `lower`, which must be less than `upper`."""
+    return upper[: bisect_right(range(len(upper)), lower, key=lambda length: upper[:length])]
+
+
 def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Chunks with these names and values, and the shortest bounds between them."""
     whole, names = _pack(texts), len(texts) // 2
@@ -128,8 +132,7 @@ def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     count = min(len(whole) // _MAX_BYTES + 1, names)
     for start, stop in pairwise(2 * (names * part // count) for part in range(count + 1)):
         if start:
-            shared = commonprefix((texts[start - 2], texts[start]))  # noqa: RUF071 - they are no paths
-            bounds.append(texts[start][: len(shared) + 1])
+            bounds.append(_shortest_bound(texts[start - 2], texts[start]))
         more_chunks, more_bounds = _divided(texts[start:stop])  # large values may lie together
         chunks += more_chunks
         bounds += more_bounds
