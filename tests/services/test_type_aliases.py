@@ -15,6 +15,7 @@ from stretto.testing import local
 Alias = getattr(typing, "TypeAliasType", typing_extensions.TypeAliasType)
 A, B = typing.TypeVar("A"), typing.TypeVar("B")
 Card, Cash, Gift = (pydantic.create_model(name, **{name.lower(): (int, ...)}) for name in ("Card", "Cash", "Gift"))
+Age = Alias("Age", int)
 Payment = Alias("Payment", Card | Cash)
 Swapped = Alias("Swapped", tuple[B, A], type_params=(A, B))
 
@@ -63,9 +64,7 @@ def test_recursive_alias_is_refused():
         store_of(names["Tree"])
 
 
-@pytest.mark.parametrize(
-    ("declared", "text"), [(Alias("Age", int), "must be Age, not str"), (list[Alias("Age", int)], "cannot be stored as list[Age]:")]
-)
+@pytest.mark.parametrize(("declared", "text"), [(Age, "must be Age, not str"), (list[Age], f"cannot be stored as {list[Age]}:")])
 def test_refusal_names_the_alias_since_a_logged_call_may_have_used_its_text(declared, text):
     with pytest.raises(TypeError) as caught:
         store_of(declared)().values[1] = "old"
