@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 from stretto.core.node import Port
 
@@ -50,11 +50,3 @@ class LimitedPort(Protocol):
 def budget_of(port: Port) -> MemoryBudget:
     """The budget of a `LimitedPort`; an unlimited one for any other port."""
     return getattr(port, "memory", None) or MemoryBudget()
-
-
-@runtime_checkable
-class UpgradeEstimator(Protocol):
-    """A `VersionedMachine` whose upgrade waits until there is memory for it."""
-
-    def upgrade_bytes(self, *, is_virtual: bool) -> int:
-        """Estimate the further memory that activating the code's version takes. `is_virtual`: see `MemoryBudget`."""

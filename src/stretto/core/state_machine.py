@@ -339,6 +339,14 @@ class VersionedMachine(StateMachine, Protocol):
 
 
 @runtime_checkable
+class UpgradeEstimator(StateMachine, Protocol):
+    """A `VersionedMachine` whose upgrade waits until there is memory for it."""
+
+    def upgrade_bytes(self, *, is_virtual: bool) -> int:
+        """Estimate the further memory that activating the code's version takes. `is_virtual`: see `stretto.core.memory.MemoryBudget`."""
+
+
+@runtime_checkable
 class RestoredMachine(StateMachine, Protocol):
     """A state machine that is notified when a cluster is restored from a backup."""
 
@@ -383,6 +391,7 @@ _OPTIONAL = (
     "code_version",
     "change_version",
     "signature",
+    "upgrade_bytes",
     "restored",
     "raise_shortages",
     "set_memory_alarm",

@@ -385,7 +385,7 @@ class ServiceMachine:
         return on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy, is_deep=True)
 
     def upgrade_bytes(self, *, is_virtual: bool) -> int:
-        """See `stretto.core.memory.UpgradeEstimator`."""
+        """See UpgradeEstimator."""
         stack_bytes = STACK_BYTES if is_virtual and self._context.cluster_version < 2 else 0
         return stack_bytes + migration_bytes(self._instances[self._index_of(self.version) :], self.version)
 

@@ -26,10 +26,10 @@ import msgspec
 
 from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
 from stretto.core.incarnations import initial_cluster_version
-from stretto.core.memory import UNLIMITED, UpgradeEstimator
+from stretto.core.memory import UNLIMITED
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
-from stretto.core.state_machine import FAILURE, VersionedMachine
+from stretto.core.state_machine import FAILURE, UpgradeEstimator, VersionedMachine
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.group import Status
 from stretto.replication.messages import CodeVersion, Configuration, GetNonce, NonceReply, Upgrade, UpgradeReply
