@@ -129,6 +129,14 @@ def test_fragments_of_address_space_count_for_at_most_half():
     assert usage_of(Limit("", 200 * MB, 195 * MB, is_virtual=True), 150 * MB, heap, 0).free_bytes == 14 * MB
 
 
+@pytest.mark.parametrize(("unused_mb", "has_spare"), [(11, True), (10, False)])
+def test_gaps_do_not_let_checkpoints_take_the_last_address_space(unused_mb, has_spare):
+    heap = Heap(90 * MB, malloc_free_bytes=12 * MB, python_free_bytes=10 * MB, fragment_bytes=12 * MB)
+    usage = usage_of(Limit("", 160 * MB, (160 - unused_mb) * MB, is_virtual=True), 130 * MB, heap, 0)
+    assert usage.free_reserves > 0.9
+    assert (usage.spare_bytes > 0) == has_spare
+
+
 @pytest.mark.parametrize(("unused_mb", "fragment_mb", "is_low"), [(13, 30, False), (13, 14, True), (8, 30, True)])
 def test_fragments_end_the_alarm_unless_it_would_be_raised_again(unused_mb, fragment_mb, is_low):
     heap = Heap(30 * MB, malloc_free_bytes=fragment_mb * MB, fragment_bytes=fragment_mb * MB)

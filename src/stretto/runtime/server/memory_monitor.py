@@ -62,11 +62,23 @@ class Usage(NamedTuple):
     reserve_bytes: int
     uncounted_bytes: int = 0
     """The fragments of address space that are not part of `free_bytes`."""
+    contiguous_bytes: int = UNLIMITED
+    """The part of `free_bytes` that fits an allocation of any size."""
 
     @property
     def free_reserves(self) -> float:
         """The free memory as a multiple of the reserve."""
         return self.free_bytes / self.reserve_bytes
+
+    @property
+    def spare_bytes(self) -> int:
+        """The memory that optional work may take.
+
+        Address space that the heap has taken comes back only as fragments, which fit neither a view change's messages nor a new
+        thread. So such work must also leave a third of a reserve contiguous, as the alarm does.
+        """
+        spare = self.free_bytes - int(_SPARE * self.reserve_bytes)
+        return min(spare, 3 * self.contiguous_bytes - self.reserve_bytes) if self.limit.is_virtual else spare
 
     def is_low(self, *, was_low: bool) -> bool:
         """Whether to ask for the alarm. Deleting scattered values frees only fragments, so all of them count towards ending it."""
@@ -89,7 +101,7 @@ def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: i
     else:
         gaps, uncounted = _resident_gaps(anonymous_bytes, heap), 0
     free = max(0, free - checkpoint_bytes)
-    return Usage(limit, free + min(gaps, 2 * free), reserve, uncounted)
+    return Usage(limit, free + min(gaps, 2 * free), reserve, uncounted, free)
 
 
 def _resident_gaps(anonymous_bytes: int, heap: Heap) -> int:
@@ -178,7 +190,7 @@ def _update(budget: MemoryBudget, usage: Usage | None, result_bytes: int) -> Non
         return
     min_bytes = int(_MIN_RETENTION * usage.reserve_bytes)
     budget.retention_bytes = max(min_bytes, usage.free_bytes + result_bytes - usage.reserve_bytes)
-    budget.spare_bytes = usage.free_bytes + max(0, result_bytes - min_bytes) - int(_SPARE * usage.reserve_bytes)
+    budget.spare_bytes = usage.spare_bytes + max(0, result_bytes - min_bytes)
     budget.is_virtual = usage.limit.is_virtual
 
 
