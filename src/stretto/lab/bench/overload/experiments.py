@@ -1,4 +1,4 @@
-"""The experiments. Each gets a new cluster, so that none inherits a backlog. docs/performance.md has the method."""
+"""The experiments. Each gets a new cluster, so that none inherits a backlog. docs/lab/benchmarks.md has the method."""
 
 from __future__ import annotations
 
