@@ -7,7 +7,7 @@ The thresholds are multiples of a reserve: a tenth of the memory that the replic
     free memory < 1/2 reserve     it has no spare memory: readers of checkpoints start over, and upgrades and fetches wait
 
 The retention budget (`stretto.core.memory`) is the free memory beyond one reserve, and at least an eighth of a reserve. Large results count
-as free, since they give way.
+as free, since they give way. Under `ulimit`, spare memory may end earlier; see `Usage.spare_bytes`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from stretto.core.memory import UNLIMITED, MemoryBudget
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.runtime.server.lifecycle import logger
-from stretto.runtime.system.heap import Heap, measure_heap
+from stretto.runtime.system.heap import Heap, conserve_address_space, measure_heap
 from stretto.runtime.system.memory_limits import Cgroups, Limit, process_size, resource_limits
 
 if TYPE_CHECKING:
@@ -53,6 +53,9 @@ _HEAP_GROWTH = 0.125
 _UNMEASURED_BYTES = 32 << 20
 """By how much a small state may outgrow its last checkpoint. A large one may double."""
 
+_SMALL_ULIMIT_BYTES = 512 << 20
+"""The address space below which malloc's default waste of several megabytes endangers the reserve."""
+
 
 class Usage(NamedTuple):
     """The free memory under one limit, and the reserve that should stay free."""
@@ -75,7 +78,7 @@ class Usage(NamedTuple):
         """The memory that optional work may take.
 
         Address space that the heap has taken comes back only as fragments, which fit neither a view change's messages nor a new
-        thread. So such work must also leave a third of a reserve contiguous, as the alarm does.
+        thread. So none is spare once less than a third of a reserve is contiguous, which also implies an alarm.
         """
         spare = self.free_bytes - int(_SPARE * self.reserve_bytes)
         return min(spare, 3 * self.contiguous_bytes - self.reserve_bytes) if self.limit.is_virtual else spare
@@ -107,6 +110,13 @@ def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: i
 def _resident_gaps(anonymous_bytes: int, heap: Heap) -> int:
     """The free bytes of the heap whose pages have not been returned to the kernel."""
     return max(0, min(heap.malloc_free_bytes + heap.python_free_bytes, anonymous_bytes - heap.live_bytes))
+
+
+def prepare_for_small_ulimit() -> None:
+    """Conserve address space if `ulimit` leaves this process little of it. Otherwise that is not worth the slower large buffers."""
+    with suppress(OSError):
+        if any(limit.limit_bytes - limit.used_bytes < _SMALL_ULIMIT_BYTES for limit in resource_limits()):
+            conserve_address_space()
 
 
 class MemoryMonitor:
