@@ -133,6 +133,13 @@ def test_v2_takes_the_lower_of_memory_high_and_memory_max(tmp_path, high, maximu
     assert figures(cgroups_in(tmp_path, "0::/", {"memory.high": high, "memory.max": maximum, "memory.current": 1})) == [(expected, 1)]
 
 
+def test_chunks_in_the_last_bin_of_malloc_are_no_fragments(monkeypatch):
+    """Deleting a state leaves chunks whose mean is just below a megabyte. As fragments, they would keep the alarm raised."""
+    report = '<size from="5041" to="5041" total="10082" count="2"/>\n<size from="530881" to="1941505" total="59188785" count="65"/>'
+    monkeypatch.setattr("stretto.runtime.system.heap._printed_by", lambda write: report)
+    assert measure_heap().fragment_bytes == 10_082
+
+
 def test_fragments_of_address_space_count_for_at_most_half():
     heap = Heap(100 * MB, malloc_free_bytes=50 * MB, fragment_bytes=48 * MB)
     assert usage_of(Limit("", 200 * MB, 195 * MB, is_virtual=True), 150 * MB, heap, 0).free_bytes == 14 * MB

@@ -18,8 +18,11 @@ _process = ctypes.PyDLL(None)  # its calls hold the GIL, which Python's statisti
 
 _REPORT_BYTES = 65_536
 
-_FRAGMENT_BYTES = 1 << 20
-"""The size below which a free chunk of malloc may not fit the next message, or an arena of Python."""
+_FRAGMENT_BYTES = 512 << 10
+"""The size below which a free chunk of malloc may not fit the next message.
+
+glibc reports all larger chunks as one bin. With a higher threshold, their mean size would decide for all of them at once.
+"""
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
