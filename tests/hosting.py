@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import multiprocessing
 import os
 import signal
@@ -71,6 +72,7 @@ class Processes:
         return child
 
     def _run(self, index: int, bootstrap: bool) -> None:
+        logging.getLogger().handlers.clear()  # pytest's keep every record
         self.prepare()
         definition, factory = catalog.protocol_for(self.config), catalog.service(self.config.service)
         data = self.data(index) if self.config.durability == "disk" else None
