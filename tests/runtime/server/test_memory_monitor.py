@@ -60,15 +60,6 @@ def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
     assert figures(cgroups_in(tmp_path, membership, {"memory.max": limit, "memory.current": 1})) == []
 
 
-@pytest.mark.parametrize(("limits_mb", "is_tuned"), [([], False), ([4_096], False), ([4_096, 160], True)])
-def test_malloc_is_tuned_only_under_a_small_ulimit(monkeypatch, limits_mb, is_tuned):
-    calls = []
-    monkeypatch.setattr(memory_monitor, "resource_limits", lambda: [Limit("", mb * MB, 40 * MB, is_virtual=True) for mb in limits_mb])
-    monkeypatch.setattr(memory_monitor, "conserve_address_space", lambda: calls.append(None))
-    memory_monitor.prepare_for_small_ulimit()
-    assert bool(calls) == is_tuned
-
-
 def test_unused_address_space_does_not_enlarge_the_reserve():
     assert usage_of(Limit("", 2_060 * MB, 2_000 * MB, is_virtual=True), 40 * MB, Heap(), 0).reserve_bytes == 25 * MB
 

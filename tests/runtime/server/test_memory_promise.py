@@ -12,7 +12,8 @@ import subprocess
 import sys
 import time
 from collections import deque
-from itertools import count, takewhile
+from contextlib import contextmanager
+from itertools import combinations, count, takewhile
 from pathlib import Path
 from random import Random
 from zlib import crc32
@@ -152,13 +153,26 @@ class FullCluster:
     def publish(self):
         assert self.served([(Warehouse.announce, 50)] * 500)
 
-    def pause_follower(self):
-        follower = self.cluster.pid_files[self.random.choice(sorted({0, 1, 2} - {self.metrics("leader")[0]}))]
-        follower.signal(signal.SIGSTOP)
+    @contextmanager
+    def _paused(self, index):
+        self.cluster.pid_files[index].signal(signal.SIGSTOP)
         try:
-            self.overwrite()
+            yield
         finally:
-            follower.signal(signal.SIGCONT)
+            self.cluster.pid_files[index].signal(signal.SIGCONT)
+
+    def pause_follower(self):
+        with self._paused(self.random.choice(sorted({0, 1, 2} - {self.metrics("leader")[0]}))):
+            self.overwrite()
+
+    def isolate_each(self):
+        """A replica that hears from no peer starts threads to look for them. Their stacks must leave room for later calls."""
+        for first, second in combinations(range(3), 2):
+            with self._paused(first), self._paused(second):
+                time.sleep(2)
+            self.settle()
+        self.publish()
+        self.retry_jobs()
 
     def _restart(self, index, end, meanwhile=lambda: None):
         self.down = {index}
@@ -212,7 +226,8 @@ class FullCluster:
         assert self.served([(Warehouse.put_job, "mail", bytes(self.value_bytes))] * 16)
         loads = [self.overwrite, self.retry_jobs, self.burst_of_results, self.publish, self.drain_a_part]
         steps = [*loads, self.pause_follower, self.restart, self.kill, self.lose_disk, self.back_up, self.upgrade]
-        for step in (*self.random.sample(steps, STEPS), self.drain):
+        first, *others = self.random.sample(steps, STEPS)
+        for step in (first, self.isolate_each, *others, self.drain):
             began_s = time.monotonic()
             self.fill()
             print(f"{step.__name__:17}{len(self.stored) * self.batch_bytes / 1e6:4.0f} MB stored;", end=" ", flush=True)

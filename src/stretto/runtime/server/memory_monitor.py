@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from stretto.core.memory import UNLIMITED, MemoryBudget
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.runtime.server.lifecycle import logger
-from stretto.runtime.system.heap import Heap, conserve_address_space, measure_heap
+from stretto.runtime.system.heap import Heap, measure_heap
 from stretto.runtime.system.memory_limits import Cgroups, Limit, process_size, resource_limits
 
 if TYPE_CHECKING:
@@ -52,9 +52,6 @@ _HEAP_GROWTH = 0.125
 
 _UNMEASURED_BYTES = 32 << 20
 """By how much a small state may outgrow its last checkpoint. A large one may double."""
-
-_SMALL_ULIMIT_BYTES = 512 << 20
-"""The address space below which malloc's default waste of several megabytes endangers the reserve."""
 
 
 class Usage(NamedTuple):
@@ -110,13 +107,6 @@ def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: i
 def _resident_gaps(anonymous_bytes: int, heap: Heap) -> int:
     """The free bytes of the heap whose pages have not been returned to the kernel."""
     return max(0, min(heap.malloc_free_bytes + heap.python_free_bytes, anonymous_bytes - heap.live_bytes))
-
-
-def prepare_for_small_ulimit() -> None:
-    """Conserve address space if `ulimit` leaves this process little of it. Otherwise that is not worth the slower large buffers."""
-    with suppress(OSError):
-        if any(limit.limit_bytes - limit.used_bytes < _SMALL_ULIMIT_BYTES for limit in resource_limits()):
-            conserve_address_space()
 
 
 class MemoryMonitor:

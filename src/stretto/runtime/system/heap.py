@@ -24,11 +24,6 @@ _FRAGMENT_BYTES = 512 << 10
 glibc reports all larger chunks as one bin. With a higher threshold, their mean size would decide for all of them at once.
 """
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-
-_MAPPED_BYTES = 300_000
-"""The size from which a buffer gets a mapping of its own. It exceeds the 256 KiB that asyncio allocates for each read."""
-
 
 class Heap(NamedTuple):
     """The bytes in use, those that are free for any allocation, and those that are free only for small Python objects."""
@@ -47,18 +42,6 @@ class _Mallinfo(ctypes.Structure):
         (name, ctypes.c_size_t)
         for name in ("arena", "ordblks", "smblks", "hblks", "hblkhd", "usmblks", "fsmblks", "uordblks", "fordblks", "keepcost")
     )
-
-
-def conserve_address_space() -> None:
-    """Tune malloc for a limit on address space; see mallopt(3). Call this before threads start.
-
-    By default, each thread has an arena whose free space the others do not use. And once a large buffer has been freed, the next ones
-    extend the heap, where any later allocation keeps their space from being returned.
-    """
-    if hasattr(_process, "mallopt"):
-        _process.mallopt(_M_ARENA_MAX, 1)
-        _process.mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
-        _process.mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)  # glibc's own ratio, which a fixed threshold turns off
 
 
 def measure_heap() -> Heap:

@@ -11,7 +11,6 @@ import threading
 import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import cache, partial
 from typing import Any, TypeVar
 
@@ -44,15 +43,6 @@ def aside(work: Callable[[], _Result]) -> Future[_Result]:
 def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
     """The results of `work` for all items, each computed `aside`."""
     return [result.result() for result in [aside(partial(work, item)) for item in items]]
-
-
-def reserve_stacks(count: int) -> None:
-    """Map the stacks of `count` later threads now. They take 8 MB of address space each, and glibc reuses those of ended threads."""
-    release = threading.Event()
-    with suppress(RuntimeError):
-        for _ in range(count):
-            threading.Thread(target=release.wait, name="stretto reserves a stack", daemon=True).start()
-    release.set()
 
 
 @cache
