@@ -185,6 +185,24 @@ def test_the_queue_for_a_slow_peer_is_bounded(play: Play) -> None:
 
 
 @pytest.mark.usefixtures("patient")
+def test_unacknowledged_messages_count_against_the_memory_budget(play: Play) -> None:
+    config = local_config(3)
+
+    async def scenario(hosting: Hosting) -> None:
+        one, other = hosting.replica(0), hosting.replica(1)
+        one.port.memory.retention_bytes = 10 * len(LARGE)
+        with socket.create_server(endpoint_of(member_endpoint(config, 2))) as paused:  # accepts nothing
+            paused.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+            for number in range(1, 21):
+                one.port.send(1, Note(number, LARGE))
+                one.port.send(2, Note(number, LARGE))
+                await hosting.until(lambda: len(other.got) == number)  # noqa: B023
+            assert one.port.metrics()["stream_frames_dropped"] == 15
+
+    play(config, scenario)
+
+
+@pytest.mark.usefixtures("patient")
 def test_frame_in_flight_is_not_resent(play: Play) -> None:
     config = local_config(3)
 

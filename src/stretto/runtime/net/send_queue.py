@@ -35,7 +35,7 @@ class SendQueue:
         self._transport: asyncio.Transport | None = None
         self._in_flight: deque[tuple[Message | bytes, int]] = deque()  # each with the offset at which its frame ends
         self._unwritten: deque[memoryview] = deque()
-        self._written = self._end = 0  # offsets in the stream
+        self._acknowledged = self._written = self._end = 0  # offsets in the stream
         self._is_paused = False
         self._check: asyncio.TimerHandle | None = None
 
@@ -43,6 +43,11 @@ class SendQueue:
     def queued_bytes(self) -> int:
         """The bytes queued here, not counting those in the transport and the kernel."""
         return self._end - self._written
+
+    @property
+    def in_flight_bytes(self) -> int:
+        """The bytes of the messages that are held, including those whose frames the kernel has taken."""
+        return self._end - self._acknowledged
 
     @property
     def is_empty(self) -> bool:
@@ -84,7 +89,7 @@ class SendQueue:
         self._counters.update(sent=-dropped, dropped=dropped, queued_bytes=-self.queued_bytes)
         self._in_flight.clear()
         self._unwritten.clear()
-        self._end = self._written
+        self._acknowledged = self._end = self._written
         self._transport = None
 
     def _write(self) -> None:
@@ -113,7 +118,7 @@ class SendQueue:
             return
         acknowledged = self._written - transport.get_write_buffer_size() - in_kernel
         while in_flight and in_flight[0][1] <= acknowledged:
-            in_flight.popleft()
+            _, self._acknowledged = in_flight.popleft()
 
     def _check_progress(self) -> None:
         """Abort the connection if the peer's machine has stopped acknowledging. This repeats while frames are in flight."""

@@ -207,7 +207,8 @@ class Streams:
             return False
         else:
             queued = peer.queue.queued_bytes
-            has_capacity = not peer.is_down and queued < min(_QUEUED_BYTES, self.max_bytes, budget // 2) and not (is_full and queued)
+            has_room = queued < min(_QUEUED_BYTES, self.max_bytes) and peer.queue.in_flight_bytes < budget // 2
+            has_capacity = not peer.is_down and has_room and not (is_full and queued)
         if not has_capacity or self.is_closed:
             self.counters["dropped"] += 1
             return False
