@@ -136,9 +136,15 @@ def test_fragments_of_address_space_count_for_at_most_half():
     assert usage_of(Limit("", 200 * MB, 195 * MB, is_virtual=True), 150 * MB, heap, 0).free_bytes == 14 * MB
 
 
+@pytest.mark.parametrize("is_virtual", [False, True])
+def test_the_usual_waste_of_a_heap_does_not_delay_the_alarm(is_virtual):
+    heap = Heap(96 * MB, malloc_free_bytes=12 * MB, fragment_bytes=12 * MB)
+    assert usage_of(Limit("", 160 * MB, 129 * MB, is_virtual), 110 * MB, heap, 0).is_low(was_low=False)
+
+
 @pytest.mark.parametrize(("unused_mb", "has_spare"), [(11, True), (10, False)])
 def test_gaps_do_not_let_checkpoints_take_the_last_address_space(unused_mb, has_spare):
-    heap = Heap(90 * MB, malloc_free_bytes=12 * MB, python_free_bytes=10 * MB, fragment_bytes=12 * MB)
+    heap = Heap(80 * MB, malloc_free_bytes=22 * MB, python_free_bytes=10 * MB, fragment_bytes=22 * MB)
     usage = usage_of(Limit("", 160 * MB, (160 - unused_mb) * MB, is_virtual=True), 130 * MB, heap, 0)
     assert usage.free_reserves > 0.9
     assert (usage.spare_bytes > 0) == has_spare

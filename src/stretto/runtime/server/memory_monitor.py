@@ -53,6 +53,9 @@ _HEAP_GROWTH = 0.125
 _UNMEASURED_BYTES = 32 << 20
 """By how much a small state may outgrow its last checkpoint. A large one may double."""
 
+_WASTE = 0.125
+"""The fragments that fit no further value, as a share of the live heap. Storing values of 5 kB leaves that many without any deletion."""
+
 
 class Usage(NamedTuple):
     """The free memory under one limit, and the reserve that should stay free."""
@@ -61,7 +64,7 @@ class Usage(NamedTuple):
     free_bytes: int
     reserve_bytes: int
     uncounted_bytes: int = 0
-    """The fragments of address space that are not part of `free_bytes`."""
+    """The reusable fragments of address space that are not part of `free_bytes`."""
     contiguous_bytes: int = UNLIMITED
     """The part of `free_bytes` that fits an allocation of any size."""
 
@@ -81,7 +84,7 @@ class Usage(NamedTuple):
         return min(spare, 3 * self.contiguous_bytes - self.reserve_bytes) if self.limit.is_virtual else spare
 
     def is_low(self, *, was_low: bool) -> bool:
-        """Whether to ask for the alarm. Deleting scattered values frees only fragments, so all of them count towards ending it."""
+        """Whether to ask for the alarm. Deleting scattered values frees only fragments, so all reusable ones count towards its end."""
         return self.free_reserves < _RAISE or (was_low and self.free_bytes + self.uncounted_bytes < _CLEAR * self.reserve_bytes)
 
 
@@ -89,17 +92,19 @@ def usage_of(limit: Limit, anonymous_bytes: int, heap: Heap, checkpoint_bytes: i
     """The usage of a process with this resident memory and heap, whose next checkpoint will need `checkpoint_bytes`.
 
     Gaps between live objects may not fit the next values, so they count for at most two thirds of the free memory. Fragments of
-    address space count for at most half.
+    address space count for at most half. The heap's usual waste does not count at all.
     """
     free = limit.limit_bytes - limit.used_bytes
     total = anonymous_bytes + free  # unused address space and other processes do not count
     reserve = max(MIN_RESERVE_BYTES, min(total // 4, _SAFE_RESERVE_BYTES), total // 10)
+    waste = min(heap.fragment_bytes, int(_WASTE * heap.live_bytes))
     if limit.is_virtual:
         free += heap.malloc_free_bytes - heap.fragment_bytes
-        fragments = min(heap.fragment_bytes, max(0, free - checkpoint_bytes))
-        gaps, uncounted = heap.python_free_bytes + fragments, heap.fragment_bytes - fragments
+        reusable = heap.fragment_bytes - waste
+        fragments = min(reusable, max(0, free - checkpoint_bytes))
+        gaps, uncounted = heap.python_free_bytes + fragments, reusable - fragments
     else:
-        gaps, uncounted = _resident_gaps(anonymous_bytes, heap), 0
+        gaps, uncounted = max(0, _resident_gaps(anonymous_bytes, heap) - waste), 0
     free = max(0, free - checkpoint_bytes)
     return Usage(limit, free + min(gaps, 2 * free), reserve, uncounted, free)
 
