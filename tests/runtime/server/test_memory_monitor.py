@@ -12,7 +12,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.runtime.server import memory_monitor
 from stretto.runtime.server.memory_monitor import MemoryMonitor, usage_of
 from stretto.runtime.system.heap import Heap, measure_heap
-from stretto.runtime.system.memory_limits import Cgroups, Limit, ProcessSize
+from stretto.runtime.system.memory_limits import Cgroups, Limit, ProcessSize, resource_limits
 from stretto.testing.stage import Stage
 
 MB = 1 << 20
@@ -58,6 +58,12 @@ def test_v1_excludes_the_caches_of_the_kernel(tmp_path):
 def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
     assert figures(Cgroups(tmp_path)) == []
     assert figures(cgroups_in(tmp_path, membership, {"memory.max": limit, "memory.current": 1})) == []
+
+
+@pytest.mark.parametrize(("soft", "expected"), [(-1, []), (2**64 - 1, []), (160 * MB, [160 * MB] * 2)])
+def test_an_infinite_ulimit_of_either_sign_is_no_limit(monkeypatch, soft, expected):
+    monkeypatch.setattr("resource.getrlimit", lambda kind: (soft, soft))
+    assert [limit.limit_bytes for limit in resource_limits()] == expected
 
 
 def test_unused_address_space_does_not_enlarge_the_reserve():

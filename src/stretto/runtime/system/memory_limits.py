@@ -13,7 +13,7 @@ from typing import NamedTuple
 _PROC = Path("/proc/self")
 
 _UNLIMITED = 1 << 62
-"""Cgroup v1 shows the absence of a limit as a number near 2**63."""
+"""Cgroup v1 shows the absence of a limit as a number near 2**63. `RLIM_INFINITY` is -1, or 2**64 - 1 from Python 3.15 on."""
 
 
 class Limit(NamedTuple):
@@ -55,9 +55,9 @@ def process_size() -> ProcessSize:
 
 def resource_limits() -> Iterator[Limit]:
     """The limits of `ulimit -v` and `ulimit -d`, if they are set. Raises OSError."""
-    if (limit := resource.getrlimit(resource.RLIMIT_AS)[0]) > 0:
+    if 0 < (limit := resource.getrlimit(resource.RLIMIT_AS)[0]) < _UNLIMITED:
         yield Limit("RLIMIT_AS", limit, process_size().virtual_bytes, is_virtual=True)
-    if (limit := resource.getrlimit(resource.RLIMIT_DATA)[0]) > 0:
+    if 0 < (limit := resource.getrlimit(resource.RLIMIT_DATA)[0]) < _UNLIMITED:
         yield Limit("RLIMIT_DATA", limit, process_size().data_bytes, is_virtual=True)
 
 
