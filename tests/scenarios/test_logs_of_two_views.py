@@ -71,6 +71,46 @@ def test_prepare_of_the_old_leader_is_not_appended_to_a_checkpoint_of_a_later_vi
 
 
 @pytest.mark.sampled
+@pytest.mark.parametrize("calls", range(12, 16))  # so that one checkpoint falls between the Prepare's entries
+def test_delayed_prepare_is_not_appended_to_a_checkpoint_of_a_later_view_after_a_restart(calls):
+    """r0's Prepare [y x] is delayed. r4 fetches the state [x] of view 1 and restarts, so its matched and committed positions are equal."""
+    stage = Stage(catalog.protocol("adaptive"), 5, NullMachine, durable=True, limits=Limits(checkpoint_operations=4))
+    clients, delayed = [stage.client(), stage.client()], []
+
+    def isolates_r0_with_r4(flight):
+        if flight.destination == 4 and isinstance(flight.message, Prepare):
+            delayed.append(flight)
+        if avoids_r4(flight):
+            return isinstance(flight.message, Request)
+        return {flight.source, flight.destination} == {0, 4} and not isinstance(flight.message, Prepare | FetchCheckpoint | Fetch)
+
+    for number in range(calls):
+        stage.call(clients[number % 2], b"filler")
+        stage.run(30 * MS, avoids_r4)
+    stage.call(clients[1], b"y")
+    stage.deliver(Request, to=0)
+    stage.lose(source=clients[1].port.address)
+    stage.crash(clients[1].port.address)
+    stage.call(clients[0], b"x")
+    stage.run(55 * MS, isolates_r0_with_r4)
+    stage.crash(0)
+    stage.run(500 * MS, avoids_r4)
+    stage.run(500 * MS, lambda flight: flight.destination != 4 or isinstance(flight.message, CheckpointChunk | Entries))
+    stage.ports[4].records = list(stage.replicas[4].final_records())
+    stage.crash(4)
+    stage.restart(4)
+    restarted = stage.replicas[4]
+    assert delayed
+    assert restarted.view == 0
+    for flight in delayed:
+        stage.deliver_one(flight, again=True)
+    handle = stage.call(clients[0], b"z")
+    stage.run(500 * MS)
+    assert handle in stage.results
+    assert restarted.state.log.last_hash == stage.replicas[1].state.log.last_hash
+
+
+@pytest.mark.sampled
 @pytest.mark.parametrize("calls", range(12, 16))  # so that one checkpoint falls between the StartView's entries
 def test_start_of_an_abandoned_view_is_not_appended_to_a_checkpoint_of_a_later_view(calls):
     """Only r4, which lags, learns that view 5 starts with [y x]. View 6 commits [x], and r4 fetches that state in order to enter view 5."""
