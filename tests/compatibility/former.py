@@ -12,13 +12,14 @@ ROOT = Path(__file__).parents[2]
 
 
 def source_of(commit, directory):
-    """A directory with the files of this commit. Skips the test where the history is not there, as in a shallow clone."""
+    """A directory with the files of this commit. Without the history, as in a shallow clone, the test is skipped; in CI it fails."""
     place = directory / commit
     if place.exists():
         return place
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout has no commit {commit}: {archive.stderr.decode().strip()}")
+        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+        give_up(f"this checkout has no commit {commit} ({archive.stderr.decode().strip()}): run git fetch --unshallow")
     place.mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
     return place
