@@ -8,10 +8,11 @@ from typing import cast
 from msgspec.structs import replace
 
 from stretto.core.config import Limits
-from stretto.core.incarnations import RANDOM_BITS, carried_over
+from stretto.core.incarnations import RANDOM_BITS
 from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address, Client, MembershipListener
 from stretto.core.protocol import ProtocolDefinition, Start
+from stretto.core.starts import in_next_epoch
 from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.replica import Replica
@@ -148,13 +149,13 @@ class Epochs:
         previous = self.replica(place)
         self.stages[epoch].end(index)
         stage = self.stage_of(membership)
-        incarnation = carried_over(previous.remembered, epoch, membership, place)
+        start = in_next_epoch(previous, epoch, membership, place, written=None)
         index = membership.replicas.index(place)
         self.where[place] = (membership.epoch, index)
-        self.incarnations[place] = incarnation
+        self.incarnations[place] = start.incarnation
         port = self.stages[epoch].ports[previous.group.index]
         stage.ports[index] = port  # its disk goes with it
-        stage.enter(index, Start(membership=membership, incarnation=incarnation, former=previous if incarnation else None))
+        stage.enter(index, start)
 
     def restart(self, place: HostPort) -> None:
         """End the replica on a machine, and start it again with its disk."""

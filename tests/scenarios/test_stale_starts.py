@@ -1,0 +1,78 @@
+"""A member's machine is rolled back to a snapshot from before its epoch. If it voted again, an acknowledged write would be lost."""
+
+import pytest
+from epochs import MS, Epochs
+
+from stretto.apps.kv import KeyValueStore
+from stretto.catalog import protocol
+from stretto.core.protocol import Start
+from stretto.core.starts import after_observing, from_disk, in_next_epoch
+from stretto.services.service import ServiceCodec, newest
+from stretto.testing.stage import StagePort
+
+CODEC = ServiceCodec(KeyValueStore)
+MEMBERS = tuple(("127.0.0.1", port) for port in (7_000, 7_001, 7_003))
+"""The members of epoch 1. The first was a member before, and the last is new."""
+
+
+@pytest.fixture(autouse=True)
+def write_counters(monkeypatch):
+    monkeypatch.setattr(StagePort, "written", property(lambda port: len(port.records) if port.durable else None))
+
+
+class Cluster(Epochs):
+    def __init__(self, n):
+        super().__init__(protocol("adaptive"), n, lambda: newest(KeyValueStore), durable=True)
+        self.caller = self.client()
+        self.run(50 * MS)
+
+    def change_members(self):
+        for address in MEMBERS:
+            if address not in self.where:
+                self.wait_to_join(address)
+        assert self.reconfigure(*MEMBERS) == ""
+        self.run(200 * MS)
+
+    def assert_write_survives_rollback(self, index, records, start):
+        """Replica `index` and one peer acknowledge a write. That peer is down while the replica starts from its snapshot."""
+        stage = self.last
+        lagging, holder = sorted({0, 1, 2} - {index}, key=lambda peer: stage.nodes[peer].group.is_leader)
+        write = stage.call(self.caller, CODEC.encode("put", (b"key", b"value")))
+        stage.run(200 * MS, lambda flight: flight.destination != lagging)
+        assert isinstance(stage.results[write], bytes)
+        stage.crash(holder)
+        stage.crash(index)
+
+        stage.ports[index].records = records
+        stage.enter(index, start)
+        read = stage.call(stage.client(), CODEC.encode("get", (b"key",)))
+        stage.run(1_000 * MS)
+        stage.enter(
+            holder,
+            from_disk(Start(membership=stage.membership), list(stage.ports[holder].records), None, self.incarnations[MEMBERS[holder]]),
+        )
+        stage.run(2_000 * MS)
+        assert CODEC.decode("get", stage.results[read]) == b"value"
+        assert "not the newest data" in stage.ports[index].stopped
+
+
+@pytest.mark.parametrize(("n", "is_behind"), [(1, True), (3, False)], ids=["single", "unconfirmed"])
+def test_stale_data_of_the_previous_epoch_is_refused(n, is_behind):
+    """The only member of an epoch is in service at once. One of three still waits for its peers when it learns of the next epoch."""
+    cluster = Cluster(n)
+    first = cluster.last
+    snapshot = list(first.ports[0].records)
+    written = len(snapshot)
+    cluster.change_members()
+    first.ports[0].records = snapshot
+    previous = first._begin(0, from_disk(Start(), list(snapshot), written))
+    assert previous.group.in_service == (n == 1)
+    start = in_next_epoch(previous, 0, cluster.last.membership, MEMBERS[0], written, is_behind=is_behind)
+    cluster.assert_write_survives_rollback(0, snapshot, start)
+
+
+def test_snapshot_of_an_observer_that_became_a_member_is_refused():
+    cluster = Cluster(3)
+    cluster.change_members()
+    start = after_observing(cluster.last.membership, cluster.incarnations[MEMBERS[2]], None, has_observed=True)
+    cluster.assert_write_survives_rollback(2, [], start)
