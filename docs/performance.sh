@@ -16,6 +16,8 @@ run() {
 eight=(--workers 8 --rate 400 --pairs 6)
 writes=("${eight[@]}" --calls put)
 others=multipaxos-unbatched,redis-wait,etcd
+run bench "${eight[@]}" --network zones --delay-ms 1 --durability disk --calls mix:90 --warm-up 1 --seconds 2 \
+    --systems unicast,multipaxos,redis-wait,etcd
 run bench "${eight[@]}" --delay-ms 1
 stretto bench "${writes[@]}" --delay-ms 0,0.25,1,2 --pairs 3 --systems stretto,unicast,$others,echo --json | tee "$delays"
 python pictures/latency.py "$delays" pictures/latency.svg || status=1

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from functools import reduce
-from itertools import cycle
+from itertools import combinations, cycle, product
 
 import pytest
 
@@ -16,7 +16,7 @@ from stretto.cli.main import run
 from stretto.lab.bench.clusters import CLUSTERS, Cluster, count_reordered
 from stretto.lab.bench.sites import probes
 from stretto.lab.bench.sites.emulated import Emulated
-from stretto.lab.bench.sites.networks import ADDRESSES, GROUP, JITTER, NETWORKS, SERVERS, Network
+from stretto.lab.bench.sites.networks import ADDRESSES, GROUP, JITTER, NETWORKS, SERVERS, Network, default_delay_ms
 from stretto.lab.bench.writes import Load, Schedule, measure
 
 
@@ -37,6 +37,14 @@ def test_all_hosts_are_connected_and_the_longest_path_has_the_delay(name):
 def test_only_the_last_server_of_one_far_is_far():
     routes = Network("one-far", 2).routes()
     assert [address for address in ADDRESSES[1:] if delay_ms(routes[ADDRESSES[0], address][0][1]) > 0.2] == [ADDRESSES[2]]
+
+
+def test_regions_have_unequal_delays_and_clients_are_beside_their_own_server():
+    network = Network("regions", default_delay_ms("regions"))
+    delays = {ends: delay_ms(route[0][1]) for ends, route in network.routes().items()}
+    assert [delays[ends] for ends in combinations(ADDRESSES[:SERVERS], 2)] == pytest.approx([10, 35, 40])
+    for client, server in product(ADDRESSES[SERVERS:], ADDRESSES[:SERVERS]):
+        assert (delays[client, server] < 0.1) == (network.place_of(client) == network.place_of(server))
 
 
 def test_each_design_reorders_less_than_the_one_before():
@@ -74,6 +82,17 @@ def test_calls_cross_the_links_with_the_leader_on_the_first_server(namespaces_al
     assert paxos["latency_ratio"]["of"] == "stretto"
     assert paxos["reordered_share"] is paxos["fast_path_share"] is None
     assert 0 <= ours["fast_path_share"] <= 1
+
+
+@pytest.mark.processes
+def test_a_mix_is_reported_by_method_and_place(namespaces_allowed, temporary, capsys):
+    options = "--workers 2 --network zones --delay-ms 2 --systems echo --calls mix:80 --pairs 1 --json"
+    assert run(["bench", *options.split()]) == 0
+    [row] = json.loads(capsys.readouterr().out)["rows"]
+    parts = {(part["method"], part["place"]): part for part in row["breakdown"]}
+    assert list(parts) == list(product(("get", "put"), ("leader's zone", "other zones")))
+    assert parts["get", "leader's zone"]["samples"] > parts["put", "leader's zone"]["samples"]
+    assert parts["get", "other zones"]["latency_us"]["p50"] > 2 * 2_000 * (1 - JITTER)
 
 
 @pytest.mark.processes

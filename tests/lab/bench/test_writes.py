@@ -17,7 +17,7 @@ from stretto.cli.main import run
 from stretto.core.errors import StrettoError
 from stretto.lab.bench import peers, writer, writes
 from stretto.lab.bench.against import own_side
-from stretto.lab.bench.series import Series, rows_of
+from stretto.lab.bench.series import Category, Series, rows_of
 from stretto.lab.bench.sites.site import Loopback
 from stretto.lab.cli.bench.workers import ON_LOOPBACK
 from waiting import alive, wait_for
@@ -120,12 +120,24 @@ def test_ratios_are_taken_within_rounds():
     assert ratios == [None, ("stretto", 2), ("keys", 5), None]
 
 
+def test_breakdown_compares_only_rounds_in_which_both_systems_made_such_calls():
+    reads, writes = Category("get", "near"), Category("put", "far")
+    ours, theirs = Series("mix:90"), Series("mix:90")
+    ours.add({reads: [1_000], writes: []}, 1)
+    ours.add({reads: [3_000], writes: [4_000]}, 1)
+    theirs.add({reads: [2_000], writes: [4_000]}, 1)
+    theirs.add({reads: [6_000], writes: [16_000]}, 1)
+    parts = rows_of({"stretto": ours, "etcd": theirs})[1]["breakdown"]
+    figures = [(part["method"], part["place"], part["latency_us"]["mean"], part["latency_ratio"]["ratio"]) for part in parts]
+    assert figures == [("get", "near", 4, 0.5), ("put", "far", 10, 0.25)]
+
+
 def test_only_writes_that_return_within_the_window_count(monkeypatch):
     monkeypatch.setattr(writer, "monotonic", iter([9, 12, 21]).__next__)
-    window = writer.Window("put", iter(()), 10, 20)
+    window = writer.Window(None, 10, 20)
     for called in (8, 9, 12):
-        window.record(called)
-    assert (window.latencies, window.outside) == ([3], [1, 9])
+        window.record("put", called)
+    assert (window.latencies, window.outside) == ({"put": [3]}, {"put": [1, 9]})
 
 
 @pytest.mark.parametrize(
@@ -138,11 +150,11 @@ def test_an_open_loop_counts_the_wait_for_a_slow_call(monkeypatch, begin, durati
     elapsed = []
     monkeypatch.setattr(writer, "monotonic", lambda: sum(elapsed))
     monkeypatch.setattr(writer, "sleep", elapsed.append)
-    window = writer.OpenWindow("put", iter(()), begin, 45, lambda: 10)
+    window = writer.OpenWindow(None, begin, 45, lambda: 10)
     for called, takes in zip(window.starts(), durations, strict=True):
         elapsed.append(takes)
-        window.record(called)
-    assert window.latencies == latencies
+        window.record("put", called)
+    assert window.latencies == {"put": latencies}
 
 
 @pytest.mark.parametrize(
@@ -152,11 +164,12 @@ def test_an_open_loop_counts_the_wait_for_a_slow_call(monkeypatch, begin, durati
         ("get", {"last_position": 8, "delayed_requests": 0}, 0.5),
         ("put", {"last_position": 0, "delayed_requests": 0}, None),
         ("put", {"last_position": 8}, None),
+        ("mix:50", {"last_position": 8, "delayed_requests": 2}, None),
     ],
 )
 def test_fast_path_share(call, counts, share):
     series = Series(call)
-    series.add([], 1)
+    series.add({}, 1)
     series.counts.update(counts, calls=16)
     assert series.figures()["fast_path_share"] == share
 
@@ -191,9 +204,10 @@ def test_a_missing_peer_is_named(monkeypatch, tmp_path, capsys):
         (["--systems", "redis"], "add --workers"),
         (["--network", "zones"], "add --workers"),
         (["--workers", "1", "--network", "ring"], "unknown network 'ring'"),
-        (["--workers", "1", "--delay-ms", "1,nan"], "use 0 to 20 ms"),
-        (["--workers", "1", "--delay-ms", ""], "use 0 to 20 ms"),
+        (["--workers", "1", "--delay-ms", "1,nan"], "use 0 to 75 ms"),
+        (["--workers", "1", "--delay-ms", ""], "use 0 to 75 ms"),
         (["--workers", "1", "--calls", "delete"], "unknown call 'delete'"),
+        (["--workers", "1", "--calls", "put,mix:0.9"], "N percent of gets, from 1 to 99"),
         (["--workers", "1", "--rate", "0"], "not a valid rate"),
         (["--workers", "4:tasks", "--rate", "10"], "needs worker processes"),
         (["--workers", "1", "--hosts", "hosts.toml", "--delay-ms", "1"], "leave out this option or --hosts"),

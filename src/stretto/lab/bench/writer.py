@@ -16,6 +16,7 @@ import socket
 import ssl
 import sys
 from base64 import b64encode
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -35,8 +36,12 @@ from stretto.apps.kv import KeyValueStore
 
 VALUE = b"x" * 100
 KEYS_PER_PROCESS = 500
+METHODS = ("get", "put")
 _TIMEOUT_S = 10
 _ECHO_RETRANSMIT_S = 0.2
+
+Call = tuple[str, tuple[bytes, ...]]
+"""One of `METHODS`, and its arguments."""
 
 
 class Target(TypedDict, total=False):
@@ -56,7 +61,7 @@ class Request(TypedDict):
     """One window."""
 
     target: Target
-    call: str  # "put"; or "get", which reads the keys that earlier windows wrote
+    read_share: float  # the share of gets, which read the keys that earlier windows wrote; the other calls are puts
     warm_up_s: float
     seconds: float
     rate: float | None  # the calls a second of each worker in an open loop; None for a closed loop
@@ -66,31 +71,30 @@ class Request(TypedDict):
 class Window:
     """The calls of one process until `end`. Those that return before `begin` are the warm-up. Times are seconds of `monotonic`."""
 
-    def __init__(self, call: str, arguments: Iterator[tuple[bytes, ...]], begin: float, end: float) -> None:
-        self.call = call
-        self.arguments = arguments
+    def __init__(self, next_call: Callable[[], Call], begin: float, end: float) -> None:
+        self.next_call = next_call
         self.begin = begin
         self.end = end
-        self.latencies: list[float] = []
-        self.outside: list[float] = []  # the latencies of calls that do not count
+        self.latencies: dict[str, list[float]] = defaultdict(list)  # by method
+        self.outside: dict[str, list[float]] = defaultdict(list)  # the same for the calls that do not count
 
     def starts(self) -> Iterator[float]:
         """Yield whenever a caller should make a call, with the time from which its latency counts. A late process still makes one."""
         while (now := monotonic()) < self.end or not (self.latencies or self.outside):
             yield now
 
-    def record(self, called: float) -> None:
+    def record(self, method: str, called: float) -> None:
         """Note that a call has just returned. Any thread may call this."""
         now = monotonic()
         latencies = self.latencies if self.begin <= now < self.end else self.outside
-        latencies.append(now - called)
+        latencies[method].append(now - called)
 
 
 class OpenWindow(Window):
     """An open loop: `gap` draws the time from one due call to the next."""
 
-    def __init__(self, call: str, arguments: Iterator[tuple[bytes, ...]], begin: float, end: float, gap: Callable[[], float]) -> None:
-        super().__init__(call, arguments, begin, end)
+    def __init__(self, next_call: Callable[[], Call], begin: float, end: float, gap: Callable[[], float]) -> None:
+        super().__init__(next_call, begin, end)
         self._gap = gap
         self._is_warm = False
 
@@ -105,10 +109,10 @@ class OpenWindow(Window):
             else:
                 yield due
 
-    def record(self, called: float) -> None:
+    def record(self, method: str, called: float) -> None:
         """A call counts if it began within the window. Otherwise a pause that outlasts the window would leave no trace."""
         latencies = self.latencies if self._is_warm else self.outside
-        latencies.append(monotonic() - called)
+        latencies[method].append(monotonic() - called)
 
 
 # Blocking clients. Each has `put(key, value)` and `get(key)`.
@@ -210,10 +214,11 @@ _CLIENTS: dict[str, Callable[[Target], Any]] = {
 
 def _blocking(client: Any) -> Callable[[Window], None]:
     def fill(window: Window) -> None:
-        call = getattr(client, window.call)
+        methods = {name: getattr(client, name) for name in METHODS}
         for called in window.starts():
-            call(*next(window.arguments))
-            window.record(called)
+            method, arguments = window.next_call()
+            methods[method](*arguments)
+            window.record(method, called)
 
     return fill
 
@@ -228,10 +233,11 @@ def _tasks(file: str, count: int) -> Callable[[Window], None]:
         return stretto.connect_async(file).service(KeyValueStore)
 
     async def fill(window: Window) -> None:
-        call = getattr(store, window.call)
+        methods = {name: getattr(store, name) for name in METHODS}
         for called in window.starts():
-            await call(*next(window.arguments))
-            window.record(called)
+            method, arguments = window.next_call()
+            await methods[method](*arguments)
+            window.record(method, called)
 
     async def fill_together(window: Window) -> None:
         await asyncio.gather(*(fill(window) for _ in range(count)))
@@ -245,12 +251,12 @@ def _futures(file: str, count: int) -> Callable[[Window], None]:
     cluster = stretto.connect(file)
 
     def fill(window: Window) -> None:
-        method = getattr(KeyValueStore, window.call)
         for _ in window.starts():
-            started = [(monotonic(), cluster.start(method, *next(window.arguments))) for _ in range(count)]
-            for called, future in started:
+            calls = [window.next_call() for _ in range(count)]
+            started = [(method, monotonic(), cluster.start(getattr(KeyValueStore, method), *arguments)) for method, arguments in calls]
+            for method, called, future in started:
                 future.result()
-                window.record(called)
+                window.record(method, called)
 
     return fill
 
@@ -267,27 +273,32 @@ def _connect(target: Target, kind: str, count: int) -> Callable[[Window], object
 # Processes
 
 
+def _draw_call(random: Random, read_share: float, reads: Iterator[Call], writes: Iterator[Call]) -> Call:
+    return next(reads if random.random() < read_share else writes)
+
+
 def _work(number: int, parent: Connection, inherited: Sequence[Connection], connect: Callable[[], Callable[[Window], object]]) -> None:
     """The main function of a worker process."""
     for connection in inherited:
         connection.close()  # so that every worker exits if the parent is killed
     keys = [b"%d:%d" % (number, key) for key in range(KEYS_PER_PROCESS)]
-    writes, written = cycle([(key, VALUE) for key in keys]), 0
+    writes, written = cycle([("put", (key, VALUE)) for key in keys]), 0
     try:
         fill = connect()
         while True:
             request, begin = parent.recv()
-            call, end = request["call"], begin + request["seconds"]
-            arguments = writes if call == "put" else cycle([(key,) for key in keys[:written]])
-            gap = partial(Random(f"{request['seed']}/{number}").expovariate, request["rate"])
-            window = OpenWindow(call, arguments, begin, end, gap) if request["rate"] else Window(call, arguments, begin, end)
+            end, random = begin + request["seconds"], Random(f"{request['seed']}/{number}")
+            reads = cycle([("get", (key,)) for key in keys[:written]])
+            next_call = partial(_draw_call, random, request["read_share"], reads, writes)
+            gap = partial(random.expovariate, request["rate"])
+            window = OpenWindow(next_call, begin, end, gap) if request["rate"] else Window(next_call, begin, end)
             cpu_before = process_time()
             fill(window)
-            cpu, calls = process_time() - cpu_before, len(window.latencies) + len(window.outside)
-            if call == "put":
-                written += calls
+            cpu = process_time() - cpu_before
+            calls = {method: len(window.latencies[method]) + len(window.outside[method]) for method in METHODS}
+            written += calls["put"]
             sleep(max(0.0, end - monotonic()))  # the work of replying must not delay the calls of other workers
-            parent.send((calls, cpu, window.latencies))
+            parent.send((sum(calls.values()), cpu, window.latencies))
     except Exception as error:
         parent.send(f"{type(error).__name__}: {error}")
         parent.recv()  # the parent may still be about to send the first window
@@ -302,7 +313,7 @@ def _measure(workers: dict[int | None, Connection], request: Request) -> dict[st
     if errors := [reply for reply in replies if isinstance(reply, str)]:
         return {"error": errors[0]}
     calls, cpu, latencies = zip(*replies, strict=True)
-    latencies_ns = [int(latency * 1e9) for some in latencies for latency in some]
+    latencies_ns = {method: [int(latency * 1e9) for some in latencies for latency in some[method]] for method in METHODS}
     return {"pids": list(workers), "calls": sum(calls), "cpu_ns": int(sum(cpu) * 1e9), "latencies_ns": latencies_ns}
 
 

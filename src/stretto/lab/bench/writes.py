@@ -9,6 +9,7 @@ Ratios are taken within the rounds, so a machine whose speed drifts affects both
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -23,7 +24,7 @@ from stretto.lab.bench.against import Side
 from stretto.lab.bench.clusters import CLUSTERS, Cluster, Gateway
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.peers import PEERS, Echo, Etcd, Redis
-from stretto.lab.bench.series import OTHER, Series, rows_of
+from stretto.lab.bench.series import OTHER, Category, Series, read_share, rows_of
 from stretto.lab.bench.servers import Servers
 from stretto.lab.bench.sites import probes
 from stretto.lab.bench.sites.emulated import Emulated
@@ -67,7 +68,7 @@ class Schedule:
     rate: float | None = None
     """For an open loop, the calls a second of all worker processes together."""
     calls: Sequence[str] = ("put",)
-    """Each of these methods, "put" or "get", has rounds of its own."""
+    """Each of these has rounds of its own; see `series.read_share`."""
 
 
 def compare(
@@ -180,7 +181,7 @@ class _Workers:
         writers = self._writers_of(servers)
         request = writer.Request(
             target=servers.target,
-            call=series.call,
+            read_share=read_share(series.call),
             warm_up_s=schedule.warm_up_s,
             seconds=schedule.seconds,
             rate=schedule.rate and schedule.rate / self._load.processes,
@@ -193,12 +194,15 @@ class _Workers:
                 host.send("relay", pid, request)
             replies = [host.receive(schedule.warm_up_s + schedule.seconds) for host, _ in writers]
         self._pids[name] = []
+        latencies_ns: dict[Category, list[int]] = defaultdict(list)
         for (host, pid), reply in zip(writers, replies, strict=True):
             if "error" in reply:
                 raise StrettoError(f"{name}: a call failed on {host.name}: {reply['error']}")
             series.counts.update(calls=reply["calls"], caller_cpu_ns=reply["cpu_ns"])
             self._pids[name] += [pid, *reply["pids"]]
-        series.add([latency for reply in replies for latency in reply["latencies_ns"]], schedule.seconds)
+            for method, some in reply["latencies_ns"].items():
+                latencies_ns[Category(method, self._site.place_of(host))] += some
+        series.add(latencies_ns, schedule.seconds)
 
     def stop(self) -> None:
         """Stop all workers. After a failure, their hosts do that."""

@@ -10,7 +10,7 @@ from stretto.core.node import Address
 from stretto.core.protocol import BOOTSTRAP
 from stretto.core.state_machine import NullMachine
 from stretto.lab.bench.clusters import CLUSTERS, count_reordered
-from stretto.lab.bench.series import Series
+from stretto.lab.bench.series import Category, Series
 from stretto.lab.bench.sites import networks
 from stretto.lab.bench.sites.networks import ADDRESSES, CLIENTS, SERVERS, Network
 from stretto.lab.simulation.load import ClosedLoop, short_bytes
@@ -66,7 +66,7 @@ def simulate(system: str, network: Network, rate: float) -> dict[str, Any]:
     before = leader.metrics()
     world.run(_WARM_UP_NS + _WINDOW_NS, _UNLIMITED)
     after, series = leader.metrics(), Series("put")
-    series.add(load.latencies_ns, _WINDOW_NS / 1e9)
+    series.add({Category("put"): load.latencies_ns}, _WINDOW_NS / 1e9)
     series.counts.update({name: after[name] - before[name] for name in ("last_position", "delayed_requests") if name in after})
     series.counts.update(count_reordered([routes.order_at(replica) for replica in _REPLICAS]))
     figures = series.figures()

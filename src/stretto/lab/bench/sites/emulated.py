@@ -85,6 +85,7 @@ class Emulated(Site):
     def __init__(self, stack: ExitStack, networks: Sequence[Network], clients: int) -> None:
         self.is_ahead = may_go_ahead()
         self._networks = networks
+        self._current = networks[0]
         self._namespaces = Namespaces(stack, ADDRESSES[: SERVERS + clients])
         self._namespaces.connect(networks[0])
         hosts = [
@@ -97,9 +98,14 @@ class Emulated(Site):
         """See `Site.networks`."""
         for network in self._networks:
             self._namespaces.connect(network)
+            self._current = network
             yield {"network": network.name, "delay_ms": network.delay_ms} | (
                 {"late_share": network.late_share} if network.late_share else {}
             )
+
+    def place_of(self, client: Host) -> str | None:
+        """See `Site.place_of`."""
+        return self._current.place_of(client.address)
 
     def window(self, pids: Sequence[int], *, saturates: bool) -> AbstractContextManager[None]:
         """The hosts stand for separate machines, so the measured system goes ahead of all other work where that is permitted."""

@@ -81,7 +81,7 @@ def redis_ready(target: Target, replicas: int) -> str:
     try:
         with redis_client(target) as client:
             client.set("ready", 1)
-            if (acknowledged := client.wait(replicas, 100)) < replicas:
+            if (acknowledged := client.wait(replicas, 1_000)) < replicas:
                 raise StrettoError(f"only {acknowledged} of {replicas} replicas of Redis acknowledge writes")
             return str(client.info()["redis_version"])
     except redis.RedisError as error:

@@ -35,6 +35,10 @@ class Site:
         """Set up each network in turn, and yield the fields that identify it in a row of results."""
         yield {"network": "loopback" if self.is_loopback else "hosts", "delay_ms": None}
 
+    def place_of(self, client: Host) -> str | None:
+        """The zone or region of a client, if the current network has any."""
+        return None
+
     def window(self, pids: Sequence[int], *, saturates: bool) -> AbstractContextManager[None]:
         """The context in which these processes are measured. `saturates`: whether they may use all CPU time."""
         return nullcontext()

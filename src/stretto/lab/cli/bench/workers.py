@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from stretto.cli.output import Progress, echo, print_facts, print_table
@@ -20,7 +21,6 @@ ON_LOOPBACK = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait"
 ACROSS_NETWORK = ("stretto", "unicast", "speculative", "multipaxos", "multipaxos-unbatched", "redis-wait", "etcd", "echo")
 SYSTEMS = tuple(dict.fromkeys(ON_LOOPBACK + ACROSS_NETWORK))
 
-_CALLS = ("put", "get")
 _MAX_WRITERS = {"processes": 256, "threads": 1_000, "tasks": 10_000, "futures": 10_000}
 _WINDOW = {"warm_up_s": 0.1, "seconds": 0.5}
 """The defaults of a window, which is far shorter than the command's other measurements."""
@@ -53,15 +53,26 @@ def _names(options: Options, option: str, choices: Collection[str], default: Seq
     return list(dict.fromkeys(names))
 
 
+def _calls(options: Options) -> list[str]:
+    from stretto.lab.bench.series import read_share
+
+    calls = [] if options["calls"] is None else [call.strip() for call in options["calls"].split(",")]
+    for call in calls:
+        read_share(call)
+    return list(dict.fromkeys(calls))
+
+
 def _networks(options: Options) -> list[Network]:
-    from stretto.lab.bench.sites.networks import MAX_DELAY_MS, NETWORKS, Network
+    from stretto.lab.bench.sites.networks import MAX_DELAY_MS, NETWORKS, Network, default_delay_ms
 
     if options["network"] is None and options["delay_ms"] is None:
         return []
-    delays = (1.0,) if options["delay_ms"] is None else options["delay_ms"]
+    names, delays = _names(options, "network", NETWORKS, ["serialised"]), options["delay_ms"]
+    if delays is None:
+        return [Network(name, default_delay_ms(name)) for name in names]
     if not delays or not all(0 <= delay <= MAX_DELAY_MS for delay in delays):
         raise ConfigurationError(f"invalid delays {list(delays)}: use 0 to {MAX_DELAY_MS:g} ms", key="--delay-ms")
-    return [Network(name, delay) for name in _names(options, "network", NETWORKS, ["serialised"]) for delay in dict.fromkeys(delays)]
+    return [Network(name, delay) for name in names for delay in dict.fromkeys(delays)]
 
 
 def _where(options: Options) -> Sequence[Network] | HostsFile:
@@ -78,7 +89,7 @@ def _where(options: Options) -> Sequence[Network] | HostsFile:
 def _check(options: Options) -> None:
     _loads(options)
     _names(options, "systems", SYSTEMS)
-    _names(options, "calls", _CALLS)
+    _calls(options)
     _networks(options)
     plan_of(options).check_durations()
     plan_of(options).check_rate()
@@ -91,7 +102,7 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
 
     where = _where(options)
     systems = _names(options, "systems", SYSTEMS, ACROSS_NETWORK if where else ON_LOOPBACK)
-    calls = _names(options, "calls", _CALLS, _CALLS if where else ["put"])
+    calls = _calls(options) or (["put", "get"] if where else ["put"])
     window = {name: options[name] if name in options["given"] else default for name, default in _WINDOW.items()}
     schedule = Schedule(rounds=options["pairs"], rate=options["rate_ops_s"], calls=calls, **window)
     other = None if options["against"] is None else Side(source_of(options["against"]))
@@ -99,9 +110,12 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
 
 
 def _show(found: dict[str, Any]) -> None:
-    for title, rows in groupby(found["rows"], _title):
+    for title, group in groupby(found["rows"], _title):
+        rows = list(group)
         echo(title)
         print_table([_cells(row, is_open_loop=found["rate"] is not None) for row in rows])
+        if any(len(row["breakdown"]) > 1 for row in rows):
+            print_table(_breakdown(rows))
     print_facts(_facts(found))
 
 
@@ -125,6 +139,21 @@ def _cells(row: dict[str, Any], *, is_open_loop: bool) -> dict[str, str]:
     if is_loopback and not is_open_loop:
         return cells | {"throughput relative to this row (95%)": _ratio(row["ratio"])}
     return cells | {"p50 relative to this row (95%)": _ratio(row["latency_ratio"])}
+
+
+def _breakdown(rows: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
+    parts = [part | {"system": row["system"]} for row in rows for part in row["breakdown"]]
+    return [
+        {
+            "call": part["method"],
+            **({"clients in": part["place"]} if part["place"] else {}),
+            "system": part["system"],
+            "samples": number(part["samples"]),
+            **{f"{name} us": number(part["latency_us"][name]) for name in ("p50", "p99", "mean")},
+            "p50 relative to this row (95%)": _ratio(part["latency_ratio"]),
+        }
+        for part in sorted(parts, key=itemgetter("method", "place"))
+    ]
 
 
 def _facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
