@@ -46,4 +46,5 @@ def test_the_examples_run_though_the_leader_dies(struck: int, processes: Start) 
                 started.children[started.metrics(1)["leader"]].kill()
             with suppress(Enough):
                 exec(example, {"cluster": cluster, "write_report": done.append, "follow": end})
+    assert done.pop() == {"web/a": b"10.0.0.7:80"}
     assert done == ["on paper", 4, [], ["10.0.0.7:25"], "200", "the record 'color' has version 2, not 1", b"green"]

@@ -1,7 +1,7 @@
 """The service that every kind of connection is tested with."""
 
 import stretto
-from stretto.batteries import Locks, Queues
+from stretto.batteries import Locks, Queues, Records
 
 
 class Overdrawn(stretto.ApplicationError):
@@ -38,4 +38,4 @@ class Accounts(stretto.Service):
         return self.balances.get(account, 0)
 
 
-Bank = stretto.combine(Accounts, Locks, Queues)
+Bank = stretto.combine(Accounts, Locks, Queues, Records)

@@ -12,7 +12,7 @@ from contract_services import Accounts, Bank, Overdrawn
 import stretto
 from hosting import Processes, local_config, patient
 from http_gateways import running_gateway
-from stretto.batteries import Locks, NoJob, NotLocked, Queues, hold, hold_async, take, take_async, watch, watch_async
+from stretto.batteries import Locks, NoJob, NotLocked, Queues, Records, hold, hold_async, take, take_async, watch, watch_async
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Interest
 from stretto.testing import EmbeddedCluster
 
@@ -200,6 +200,27 @@ def test_watch_yields_each_change(cluster, name):
         with hold(cluster, name, ttl=600, value="Ada"):
             assert [holder.value for holder in next(holders)] == ["Ada"]
         assert next(holders) == []
+
+
+def test_watch_of_a_prefix_yields_each_change(cluster, name):
+    records = cluster.service(Records)
+    with closing(watch(cluster, Records.list_records, f"{name}/")) as listings:
+        assert next(listings) == []
+        records.write_record(name, b"outside")
+        records.write_record(f"{name}/a", b"inside")  # before the watch has subscribed
+        assert [record.value for _, record in next(listings)] == [b"inside"]
+        records.delete_record(f"{name}/a")
+        assert next(listings) == []
+
+
+def test_async_watch_of_a_prefix_yields_each_change(target, name):
+    async def program(cluster):
+        async with aclosing(watch_async(cluster, Records.list_records, name)) as listings:
+            for count in range(3):
+                assert len(await anext(listings)) == count
+                await cluster.call(Records.write_record, f"{name}/{count}", b"")
+
+    run_async(target, program)
 
 
 def test_async_calls_and_events(target, name):

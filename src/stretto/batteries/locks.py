@@ -35,8 +35,7 @@ import msgspec
 from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
 from stretto.batteries.lease_calls import AsyncGrant, Grant, now, origin_of, origin_of_async
 from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
-from stretto.batteries.waiting import AsyncWait, Wait
-from stretto.batteries.watches import changes_of
+from stretto.batteries.waiting import AsyncWait, Wait, changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError

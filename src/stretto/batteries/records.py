@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
-from stretto.batteries.watches import changes_of
+from stretto.batteries.waiting import changes_of
 from stretto.core.errors import ApplicationError
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
+from stretto.services.signatures import gated_parameter
 
 LONGEST_TTL_MS = 366 * 86_400_000
 MAX_LISTED = 1_000
@@ -85,12 +86,16 @@ class Records(Service):
         return record if record is not None and self.__lasts(record) else None
 
     @query
-    def list_records(self, prefix: str = "", limit: int = 100) -> list[tuple[str, Record]]:
-        """The first `limit` records whose keys begin with `prefix`, in the order of the keys, without those that have expired."""
+    @gated_parameter("after")
+    def list_records(self, prefix: str = "", limit: int = 100, after: str | None = None) -> list[tuple[str, Record]]:
+        """The first `limit` records whose keys begin with `prefix`, in the order of the keys, without those that have expired.
+
+        For the next page, pass the last key as `after`; that needs cluster version 3. A page with fewer than `limit` records is the last.
+        """
         if not 1 <= limit <= MAX_LISTED:
             raise BadRecord(f"a list of {limit} records; 1 to {MAX_LISTED} are possible")
         listed: list[tuple[str, Record]] = []
-        start: str | None = prefix
+        start: str | None = prefix if after is None else max(prefix, after + "\0")
         page = limit
         while start is not None and len(listed) < limit:
             found = self.records.range(start, limit=page + 1)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from enum import Enum
 from math import inf
 from time import clock_gettime, monotonic_ns, time
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar, get_type_hints
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
-from stretto.client.subscription import BEHIND, FIRST, AsyncSubscription, Event, Interest, Subscription
+from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, AsyncSubscription, Event, Interest, Subscription
 from stretto.client.timeouts import BOOT_CLOCK, at_most
 from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, OutcomeUnknown
 
@@ -27,6 +28,16 @@ _FALLBACK_S = 30.0
 
 _LOOK_S = 1.0
 """The maximum interval between clock checks, in seconds."""
+
+PREFIX_INTERVAL_S = 0.25
+"""The minimum interval between two reads of a watched prefix, in seconds. Each one transfers all of its records."""
+
+
+def changes_of(method: Callable[..., Any], name: str) -> str:
+    """The topic of the events that say that `method` returns something else for `name` than before."""
+    if isinstance(name, Enum) and str in get_type_hints(method).values():  # the service gets only the value
+        name = name.value
+    return f"{method.__name__} {name}"
 
 
 class Expiry:
@@ -74,12 +85,21 @@ class _Wait(Generic[S]):
     An event of `topic` makes an attempt due, unless its value is `ignored`. Of the callers with the same `queue`, only the longest
     waiting makes attempts. When it leaves, the next one makes an attempt at once, so one event can serve any number of them. The first
     attempt skips the queue, unless the caller `yields`. The last one is at the `timeout`.
+
+    With `is_prefix`, every topic that begins with `topic` counts. Replicas match only whole topics, so this caller receives all events.
     """
 
     def __init__(
-        self, topic: str, queue: str | None = None, timeout: float | None = None, ignored: tuple[object, ...] = (), yields: bool = False
+        self,
+        topic: str,
+        queue: str | None = None,
+        timeout: float | None = None,
+        ignored: tuple[object, ...] = (),
+        yields: bool = False,
+        is_prefix: bool = False,
     ) -> None:
-        self._interest = Interest(topic, queue, monotonic_ns())
+        self._topic = topic
+        self._interest = Interest(None if is_prefix else topic, queue, monotonic_ns())
         self._deadline = clock_gettime(BOOT_CLOCK) + (inf if timeout is None else timeout)
         self._ignored = ignored
         self._wakeups: S | None = None
@@ -108,6 +128,9 @@ class _Wait(Generic[S]):
         if event is FIRST or event is BEHIND:
             self._is_first = event is FIRST
             self.was_behind |= event is BEHIND
+        elif self._interest.topic is None and event is not SUBSCRIBED:
+            if event.topic.startswith(self._topic):
+                self._due.seconds = min(self._due.seconds, PREFIX_INTERVAL_S)
         elif event.value not in self._ignored:
             self._due.seconds = 0
 
@@ -126,7 +149,7 @@ class _Wait(Generic[S]):
             error.may_have_happened = self._may_have_happened
             raise error
         if not self._has_failed and type(error) is not OutcomeUnknown:  # else the cluster was closed, which the next step raises
-            logger.warning("a call failed while waiting for %r, will retry: %s", self._interest.topic, error)
+            logger.warning("a call failed while waiting for %r, will retry: %s", self._topic, error)
         self._has_failed = True
         self._due = Expiry(_RETRY_S)
 

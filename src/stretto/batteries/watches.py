@@ -10,60 +10,134 @@ not poll, and notices an expiry in time even if no other client calls the servic
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import closing
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
+from contextlib import closing, suppress
 from copy import deepcopy
-from enum import Enum
+from dataclasses import dataclass
 from math import inf
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, TypeVar, overload
 
-from stretto.batteries.waiting import AsyncWait, Wait
+from stretto.batteries.records import MAX_LISTED, Record, Records
+from stretto.batteries.waiting import PREFIX_INTERVAL_S, AsyncWait, Wait, changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
+from stretto.core.errors import ResultTooLarge
+
+__all__ = ["changes_of", "watch", "watch_async"]
 
 T = TypeVar("T")
+W = TypeVar("W", Wait, AsyncWait)
+
+_Listing = list[tuple[str, Record]]
 
 _NOTHING: Any = object()
 
 
-def changes_of(method: Callable[..., Any], name: str) -> str:
-    """The topic of the events that say that `method` returns something else for `name` than before."""
-    if isinstance(name, Enum) and str in get_type_hints(method).values():  # the service gets only the value
-        name = name.value
-    return f"{method.__name__} {name}"
-
-
-def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]:
+@overload
+def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]: ...
+@overload
+def watch(cluster: Cluster, method: Callable[[Any, str], _Listing], name: str) -> Generator[_Listing, None, None]: ...
+def watch(cluster: Cluster, method: Callable[[Any, str], Any], name: str) -> Generator[Any, None, None]:
     """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
+
+    With `Records.list_records`, the value is the list of all records whose keys begin with `name`.
 
     Of changes that follow each other closely, only the last is seen. It never ends by itself, and outlasts an outage. Raises
     ClusterReset, ClusterClosed, and the errors of `method`.
     """
+    reader = _reader_of(method, name)
 
-    def read() -> tuple[T, float]:
-        return _in_seconds(*cluster.call(method, name))
+    def read() -> tuple[Any, float]:
+        for call in reader.calls():
+            with suppress(*call.tolerated):
+                call.result = cluster.call(call.method, *call.arguments)
+        return reader.value, reader.lasts_s
 
     seen = _NOTHING
-    with closing(Wait(changes_of(method, name))) as wait:
+    with closing(reader.wait(Wait)) as wait:
         while True:
             if (known := wait.attempt(cluster, read)) != seen:
                 seen = deepcopy(known)  # the caller may change it
                 yield known
 
 
-async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]:
+@overload
+def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]: ...
+@overload
+def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], _Listing], name: str) -> AsyncGenerator[_Listing, None]: ...
+async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], Any], name: str) -> AsyncGenerator[Any, None]:
     """`watch` for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
+    reader = _reader_of(method, name)
 
-    async def read() -> tuple[T, float]:
-        return _in_seconds(*await cluster.call(method, name))
+    async def read() -> tuple[Any, float]:
+        for call in reader.calls():
+            with suppress(*call.tolerated):
+                call.result = await cluster.call(call.method, *call.arguments)
+        return reader.value, reader.lasts_s
 
     seen = _NOTHING
-    with closing(AsyncWait(changes_of(method, name))) as wait:
+    with closing(reader.wait(AsyncWait)) as wait:
         while True:
             if (known := await wait.attempt(cluster, read)) != seen:
                 seen = deepcopy(known)
                 yield known
 
 
-def _in_seconds(value: T, lasts_ms: int | None) -> tuple[T, float]:
-    return value, inf if lasts_ms is None else lasts_ms / 1_000
+@dataclass
+class _Call:
+    """A call that a reader asks for. Its `result` stays None if it raises one of the `tolerated` errors."""
+
+    method: Callable[..., Any]
+    arguments: tuple[Any, ...]
+    tolerated: tuple[type[Exception], ...] = ()
+    result: Any = None
+
+
+class _Reader:
+    """Reads a watched value without doing I/O, so that threads and tasks share it."""
+
+    def __init__(self, method: Callable[..., Any], name: str) -> None:
+        self._method, self._name = method, name
+        self.value: Any = None
+        self.lasts_s = inf
+        """The time until `value` may change without an event."""
+
+    def wait(self, kind: type[W]) -> W:
+        return kind(changes_of(self._method, self._name))
+
+    def calls(self) -> Iterator[_Call]:
+        """Yield the calls that update `value` and `lasts_s`. Each must be made before the next is asked for."""
+        yield (call := _Call(self._method, (self._name,)))
+        self.value, lasts_ms = call.result
+        self.lasts_s = inf if lasts_ms is None else lasts_ms / 1_000
+
+
+class _PrefixReader(_Reader):
+    """Reads all records of a prefix. A write between two pages publishes an event, so the next read has it."""
+
+    def wait(self, kind: type[W]) -> W:
+        return kind(changes_of(Records.present_record, self._name), is_prefix=True)
+
+    def calls(self) -> Iterator[_Call]:
+        self.value, self.lasts_s = (yield from self._pages()), inf
+        if ends := [(record.ends_ns, key) for key, record in self.value if record.ends_ns is not None]:
+            yield (first := _Call(Records.present_record, (min(ends)[1],)))  # this client's clock may differ from the cluster's
+            _, lasts_ms = first.result
+            self.lasts_s = max((lasts_ms or 0) / 1_000, PREFIX_INTERVAL_S)
+
+    def _pages(self) -> Generator[_Call, None, _Listing]:
+        listed: _Listing = []
+        limit = MAX_LISTED
+        while True:
+            after = [listed[-1][0]] if listed else []  # an override of the method may lack this parameter
+            yield (page := _Call(self._method, (self._name, limit, *after), (ResultTooLarge,) if limit > 1 else ()))
+            if page.result is None:
+                limit = max(limit // 4, 1)
+            else:
+                listed += page.result
+                if len(page.result) < limit:
+                    return listed
+
+
+def _reader_of(method: Callable[..., Any], name: str) -> _Reader:
+    return (_PrefixReader if method is Records.list_records else _Reader)(method, name)

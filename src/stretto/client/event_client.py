@@ -218,7 +218,7 @@ class WakeupFeed:
         fail: Callable[[StrettoError], None],
     ) -> None:
         self.end = fail
-        self._topic, self._client, self._take = interest.topic, client, take
+        self._topics, self._client, self._take = interest.topics, client, take
         self._is_first: bool | None = None
         self._events: EventFeed | None = None
         self._waiter: Waiter | None = None
@@ -235,7 +235,7 @@ class WakeupFeed:
             self._is_first = is_first
             self._take([FIRST if is_first else BEHIND])
             if is_first:
-                self._events = EventFeed((self._topic,), None, self._client, self._on_subscribed, self._take, self.end)
+                self._events = EventFeed(self._topics, None, self._client, self._on_subscribed, self._take, self.end)
             elif self._events is not None:
                 self._events.close()
 

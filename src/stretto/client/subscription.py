@@ -66,9 +66,14 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
 class Interest(NamedTuple):
     """The topic and the wait queue of a caller of `Cluster.wakeups`."""
 
-    topic: str
+    topic: str | None  # None for all topics, which needs a `queue` of None
     queue: str | None  # the name that it shares with the callers that want the same thing; None if it competes with nobody
     since_ns: int  # when it began to wait, by `time.monotonic_ns`
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        """The topics as `subscribe` takes them."""
+        return () if self.topic is None else (self.topic,)
 
 
 FIRST = Event("", "first", 0, 0, b"")

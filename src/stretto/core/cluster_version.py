@@ -1,10 +1,11 @@
 """The cluster version: the revision of Stretto's own rules by which calls are executed.
 
 It is part of the replicated configuration, so a changed rule applies from one log position on at
-every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2.
+every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2,
+and version 2 those of 0.3.
 """
 
-CLUSTER_VERSION = 2
+CLUSTER_VERSION = 3
 """The newest cluster version that this release supports."""
 
 

@@ -20,7 +20,7 @@ from stretto.core.errors import ApplicationError, NotActive, NotPermitted, Opera
 from stretto.core.state_machine import FAILURE
 from stretto.services.deep_stack import on_own_stack
 from stretto.services.definition import Service, checked_methods
-from stretto.services.failures import error_with, failure_of
+from stretto.services.failures import UPGRADE_NOTE, error_with, failure_of
 from stretto.services.signatures import Method
 from stretto.services.values import decoder
 from stretto.services.versions import (
@@ -29,6 +29,9 @@ from stretto.services.versions import (
 )
 
 _decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
+
+_OTHER_CODE = ": the caller has other code"
+"""How the result of a refused call ends. Logs are replayed, so it never changes."""
 
 
 class ServiceCodec:
@@ -66,7 +69,7 @@ class ServiceCodec:
     def decode(self, method: str, result: bytes) -> Any:
         """Decode the result of a call of `method`: return what it returned, or raise the ApplicationError with which it failed."""
         if result.startswith(FAILURE):
-            raise self._not_active(method, result) or self.failure(result)
+            raise self._not_active(method, result) or self._gated(method, result) or self.failure(result)
         decode = self.method(method).decode_result
         try:
             try:
@@ -85,6 +88,12 @@ class ServiceCodec:
             if before is None or before.signature() != self.method(method).signature():
                 return NotActive(f"this call of {method} needs version {first_version(new)} of {self.name}, which is not the active one")
         return None
+
+    def _gated(self, method: str, result: bytes) -> ApplicationError | None:
+        """Add the remedy to the refusal of a method with a `gated_parameter`. A client may not know the name of the replicas' service."""
+        if not result.endswith(_OTHER_CODE.encode()) or (known := self.methods.get(method)) is None or known.legacy is None:
+            return None
+        return ApplicationError(f"{self.failure(result)}; if it passed {[*known.parameters][-1]}= to {method}, {UPGRADE_NOTE}")
 
     def method(self, name: str) -> Method:
         """The operation or query of this name. Raises AttributeError if there is none."""
@@ -109,4 +118,4 @@ def call_decoder(methods: Mapping[str, Method]) -> Callable[[bytes], Any]:
 
 def refusal_of(service: str) -> bytes:
     """The result of a call that the service of this name cannot decode."""
-    return failure_of(ApplicationError(f"no call of the replicas' {service}: the caller has other code"), ())
+    return failure_of(ApplicationError(f"no call of the replicas' {service}{_OTHER_CODE}"), ())

@@ -68,7 +68,7 @@ class ServiceInstance:
 
     def signature(self, version: int) -> tuple[str, ...]:
         """See VersionedMachine."""
-        methods = [method.signature() for method in self.methods.values() if has(version, method)]
+        methods = [(method.legacy or method).signature() for method in self.methods.values() if has(version, method)]
         containers = [f"{type(each).__name__} {name}: {written(each.state_type())}" for name, each in self.containers_of(version).items()]
         options = ["option ordered_dicts"] if self.context.copies.ordered_dicts else []
         return tuple(sorted([f"service {self.name}", *options, *methods, *containers]))

@@ -72,7 +72,7 @@ def check_successor(old: ServiceInstance, new: ServiceInstance) -> None:
             )
     for name, before in old.methods.items():
         if has(old_version, before) and name in new.methods:
-            _check_method(before, new.methods[name])
+            _check_method(before.legacy or before, new.methods[name])
 
 
 def _check_container(old: Container, new: Container, where: str, old_version: int) -> None:

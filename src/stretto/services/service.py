@@ -110,7 +110,8 @@ class ServiceMachine:
         self._context: ServiceContext = instance.context
         self._journal = self._context.journal
         self._codes = {method.call_type: method.code for method in methods.values()}
-        self._decode = call_decoder(methods)
+        self._decode_newest = call_decoder(methods)
+        self._decode_legacy = call_decoder({name: method.legacy or method for name, method in methods.items()})
         self._refusal = refusal_of(instance.name)
         self._size = SizeEstimate()
 
@@ -127,8 +128,11 @@ class ServiceMachine:
             self._bind(instance)
         self.version = version
         instance.show(version)
-        self._run = {method.call_type: self._if_active(method, method.run) for method in self._methods.values()}
-        self._run_deep = {method.call_type: self._if_active(method, method.run_deep) for method in self._methods.values()}
+        is_legacy = self._context.cluster_version < 3
+        self._decode = self._decode_legacy if is_legacy else self._decode_newest
+        methods = [method.legacy if is_legacy and method.legacy else method for method in self._methods.values()]
+        self._run = {method.call_type: self._if_active(method, method.run) for method in methods}
+        self._run_deep = {method.call_type: self._if_active(method, method.run_deep) for method in methods}
 
     def replace_methods(self, methods: dict[str, Method]) -> None:
         """Run these in place of the active class's methods. Tests observe calls so, at no cost to replicas."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from types import CodeType, NoneType
-from typing import Any, TypeAlias, get_type_hints
+from typing import Any, TypeAlias, TypeVar, get_type_hints
 
 import msgspec
 from msgspec.inspect import AnyType, type_info
@@ -37,6 +37,8 @@ from stretto.services.values.encoding import (
 from stretto.services.values.models import adapt
 from stretto.services.values.ordered import encode_ordered, encode_ordered_without_models, keeps_order
 from stretto.services.versions import previous_of, tag_of, written
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 Runner: TypeAlias = Callable[[Any, Any], bytes]
 
@@ -90,7 +92,9 @@ class Method:
     make_runners: Callable[[Callable[[Any], bytes]], tuple[Runner, Runner]]
     """Generates `run` and `run_deep` for an encoder of the result."""
     added_parameters: int = 0
-    """How many of the last parameters a `previous` class lacks."""
+    """How many of the last parameters a `previous` class or the `legacy` method lacks."""
+    legacy: Method | None = None
+    """This method before cluster version 3, if that version added a parameter; see `gated_parameter`."""
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Encode a call with these arguments. Raises TypeError that names the parameter whose argument does not fit."""
@@ -157,6 +161,20 @@ class Method:
                 raise TypeError(f"{self.where}: {name}: {error}") from None
 
 
+def gated_parameter(name: str) -> Callable[[F], F]:
+    """Mark the last parameter of a built-in method as added by cluster version 3.
+
+    A built-in service cannot raise its own `version`, which it shares with the services that users combine it with. Replicas of all
+    releases compare the signature without this parameter, and refuse a call that passes it until the cluster version rises.
+    """
+
+    def mark(method: F) -> F:
+        vars(method)["__stretto_gated__"] = name
+        return method
+
+    return mark
+
+
 def methods_of(service_class: type) -> dict[str, Method]:
     """Return the marked methods of a class and its bases, by name. Raises TypeError that names a method whose signature is not allowed."""
     methods: dict[str, Method] = {}
@@ -164,7 +182,9 @@ def methods_of(service_class: type) -> dict[str, Method]:
         for name, member in vars(base).items():
             mark = getattr(member, "__stretto_mark__", None)
             if mark is not None:
-                methods[name] = _method(f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
+                build = partial(_method, f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
+                gated = getattr(member, "__stretto_gated__", "")
+                methods[name] = replace(build(), legacy=build(without=gated), added_parameters=1) if gated else build()
             elif name in methods:
                 raise TypeError(f"{base.__name__}.{name} replaces a {methods[name].where}; mark it @operation or @query too")
             elif isinstance(member, cached_property) or hasattr(member.fget if isinstance(member, property) else member, "cache_clear"):
@@ -173,7 +193,7 @@ def methods_of(service_class: type) -> dict[str, Method]:
     for name, before in getattr(previous_of(service_class), "__stretto_methods__", {}).items():
         if name in methods:
             added = len(methods[name].parameters) - len(before.parameters) + before.added_parameters
-            methods[name] = replace(methods[name], added_parameters=max(0, added))
+            methods[name] = replace(methods[name], added_parameters=max(methods[name].added_parameters, added))
     return methods
 
 
@@ -186,10 +206,11 @@ class Mark:
     until: int | None
 
 
-def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ordered_dicts: bool) -> Method:
+def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ordered_dicts: bool, without: str = "") -> Method:
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{where}: an operation is an ordinary method, not async and not a generator")
     parameters, defaults, result_type = _signature(where, function)
+    parameters.pop(without, None)
     fields = [(field, declared, *defaults.get(field, ())) for field, declared in parameters.items()]
     tag = tag_of(name, mark.since)
     try:

@@ -13,6 +13,7 @@ import pytest
 
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.options import KEY_VALUE_STORE
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import Limits
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Message, Port, Replica
@@ -365,7 +366,7 @@ def test_a_replica_whose_state_was_damaged_stops_and_recovers() -> None:
 @pytest.mark.thorough
 def test_newer_code_is_rolled_out() -> None:
     result = run_with_fault("roll_out")
-    assert {metrics["version"] for metrics in result.metrics} == {2}
+    assert {metrics["version"] for metrics in result.metrics} == {CLUSTER_VERSION}
 
 
 @pytest.mark.thorough

@@ -97,7 +97,7 @@ class Broker:
         return min(since_ns, key=since_ns.__getitem__, default=None)
 
     def _promote(self, waiter: Subscriber) -> None:
-        self._topics[waiter] = frozenset([self._waiters[waiter].topic])
+        self._topics[waiter] = frozenset(self._waiters[waiter].topics)
         waiter.take([FIRST, SUBSCRIBED])
 
     def _demote(self, waiter: Subscriber) -> None:

@@ -11,7 +11,7 @@ from typing import NoReturn
 from stretto.client.connection import closed_error
 from stretto.client.http.pool import Channel, Pool
 from stretto.client.http.wire import HEARTBEAT_S, Failure, Subscribe, Wait, pop_frames
-from stretto.client.subscription import Event, Interest
+from stretto.client.subscription import FIRST, SUBSCRIBED, Event, Interest
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
 _READ_BYTES = 65_536
@@ -27,7 +27,13 @@ def subscribe_request(topics: Sequence[str], after: Event | int | None, observer
     return Subscribe(texts, after._replace(topic="", value=None) if isinstance(after, Event) else after)
 
 
-def wait_request(interest: Interest) -> Wait:
+class _WaitForAny(Subscribe):
+    """A wait for events of any topic. It travels as a subscription, which gateways of all releases serve; the feed adds the markers."""
+
+
+def wait_request(interest: Interest) -> Subscribe | Wait:
+    if interest.topic is None:
+        return _WaitForAny([], None)
     return Wait(interest.topic, interest.queue, max(monotonic_ns() - interest.since_ns, 0))
 
 
@@ -61,21 +67,26 @@ class HttpFeed:
         if not self._is_closed:
             response, buffer = channel.post(self._request, _MAX_SILENCE_S), bytearray()
             self._begun()
+            if isinstance(self._request, _WaitForAny):
+                self._deliver([FIRST, SUBSCRIBED])
             while not self._is_closed and (data := response.read1(_READ_BYTES)):
                 buffer += data
                 frames = pop_frames(buffer)
-                if (events := [frame for frame in frames if isinstance(frame, Event)]) and not self._take(events):
-                    self._resumed.get()
+                self._deliver([frame for frame in frames if isinstance(frame, Event)])
                 if frames and isinstance(frames[-1], Failure):
                     raise frames[-1].exception()
         raise ConnectionError("the stream has ended")
+
+    def _deliver(self, events: list[Event]) -> None:
+        if events and not self._take(events):
+            self._resumed.get()
 
     def _report(self, error: StrettoError) -> None:
         if isinstance(error, ClusterUnavailable):
             if error.__cause__ is not None:
                 remedy = "subscribe again, with the last event as after="
                 error = ClusterUnavailable(f"no events from the gateway at {self._pool.endpoint} ({error.__cause__}); {remedy}")
-            if isinstance(self._request, Wait):
+            if isinstance(self._request, Wait | _WaitForAny):
                 sleep(_BACKOFF_S)
         self._fail(error if self._pool.why_closed is None else closed_error(self._pool.why_closed))
 

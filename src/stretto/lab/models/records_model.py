@@ -61,10 +61,10 @@ def _read(state: State, key: str) -> Transition:
     return get(state[1], key), state
 
 
-def _list(state: State, prefix: str, limit: int) -> Transition:
+def _list(state: State, prefix: str, limit: int, after: str | None = None) -> Transition:
     if not 1 <= limit <= MAX_LISTED:
         return BadRecord, state
-    return tuple(record for record in state[1] if record[0].startswith(prefix))[:limit], state
+    return tuple((key, record) for key, record in state[1] if key.startswith(prefix) and (after is None or key > after))[:limit], state
 
 
 def workload(random: Random, keys: int = FEW) -> bytes:
