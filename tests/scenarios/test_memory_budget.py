@@ -9,7 +9,7 @@ from stretto.core.config import Limits
 from stretto.core.memory import UNLIMITED
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.replication.clients import result_fetch
-from stretto.replication.messages import GetIncarnations, GetResult, IncarnationsReply, Recover, Request
+from stretto.replication.messages import FetchCheckpoint, GetIncarnations, GetResult, IncarnationsReply, Recover, Request
 from stretto.replication.reconfig import memory_alarm, upgrade
 from stretto.replication.recovery import state_drop, state_transfer
 from stretto.replication.rsm import state
@@ -124,6 +124,20 @@ def test_reader_of_a_checkpoint_starts_over_only_if_writes_exhaust_the_memory(sp
     cluster.write(writes)
     cluster.signal(0)
     assert ("backup" in checkpoints.readers) == goes_on
+
+
+def test_idle_replica_releases_the_checkpoint_of_a_reader_that_has_left(monkeypatch):
+    monkeypatch.setattr(state_transfer, "_MAX_TIMEOUT", 4)
+    cluster = Cluster()
+    cluster.write(10)
+    cluster.signal(0)
+    leader = cluster.replicas[0]
+    leader.transfer.on_fetch_checkpoint(2, FetchCheckpoint(1, b"", b"", 100))
+    cluster.signal(0)
+    assert leader.state.checkpoints.readers
+    cluster.wait(10 * int(cluster.config.timeouts.retransmit_ms * MS))
+    cluster.signal(0)
+    assert not leader.state.checkpoints.readers
 
 
 def test_alarm_limits_the_sessions_while_it_lasts(monkeypatch):
