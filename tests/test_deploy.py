@@ -34,6 +34,16 @@ def test_systemd_has_no_complaint(tmp_path: Path) -> None:
     assert [line for line in said.stderr.splitlines() if "stretto" in line] == []  # other lines are about the machine's own units
 
 
+def test_unit_and_containers_have_a_memory_limit_and_no_swap():
+    """Without a limit, there is no memory alarm."""
+    unit = dict(re.findall(r"^(\w+)=(.*)", (DEPLOY / "stretto@.service").read_text(encoding="utf-8"), re.MULTILINE))
+    assert 0 < int(unit["MemoryMax"].removesuffix("%")) < 100
+    assert unit["MemorySwapMax"] == "0"
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))["services"]
+    for member in load_config(DEPLOY / "cluster.toml").replicas:
+        assert services[member.host]["mem_limit"] == services[member.host]["memswap_limit"]
+
+
 def test_the_trial_in_containers(capsys: pytest.CaptureFixture[str]) -> None:
     config = load_config(DEPLOY / "cluster.toml")
     compose = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))
