@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from inspect import signature
 from pathlib import Path
 from time import process_time
 from typing import IO, Any
@@ -26,7 +27,7 @@ from stretto.lab.diagram.recorder import MAX_STEPS, Recorder
 from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.faults import ATTACKER, FAULTS
 from stretto.lab.simulation.faults.degradations import BEGIN, degradations_for
-from stretto.lab.simulation.load import short_bytes
+from stretto.lab.simulation.load import Workload, short_bytes
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import NULL_SERVICE, SimulationSpec
@@ -40,10 +41,17 @@ def simulation_of(spec: SimulationSpec, trace: traces.Tracer | None = None) -> S
     """A simulation with the protocol, the service, the workload and the model that `spec` names. Raises ConfigurationError."""
     spec.validate()
     protocol = catalog.protocol_for(spec.config())
-    draw = catalog.workload_beside(spec.service)
-    workload = short_bytes if draw is None else partial(draw, keys=spec.keys)
     machine, newer = _releases(spec.service) if "roll_out" in spec.faults else (catalog.service(spec.service), None)
-    return Simulation(spec, protocol, machine, workload, trace, catalog.model_beside(spec.service), newer)
+    return Simulation(spec, protocol, machine, _workload(spec), trace, catalog.model_beside(spec.service), newer)
+
+
+def _workload(spec: SimulationSpec) -> Workload:
+    draw = catalog.workload_beside(spec.service)
+    if draw is None:
+        return short_bytes
+    if spec.value_bytes and "value_bytes" in signature(draw).parameters:
+        draw = partial(draw, value_bytes=spec.value_bytes)
+    return partial(draw, keys=spec.keys)
 
 
 def _releases(service: str) -> tuple[Callable[[], StateMachine], Callable[[], StateMachine] | None]:

@@ -139,6 +139,7 @@ MOVES: tuple[Move, ...] = (
     partial(_less, "keys", 1),
     partial(_less, "think_ns", 0),
     partial(_less, "queries", 0),
-    *(partial(_usual, table) for table in ("costs", "limits", "links", "timeouts", "disk")),
+    partial(_less, "value_bytes", 0),
+    *(partial(_usual, table) for table in ("costs", "limits", "links", "timeouts", "disk", "thresholds")),
     _weaker_faults,
 )

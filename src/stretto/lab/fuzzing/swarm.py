@@ -12,6 +12,7 @@ from typing import Literal
 import msgspec
 
 from stretto.core.config import Limits, Timeouts
+from stretto.core.results import LARGE
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.faults import (
     APART_FROM_MEMBER,
@@ -28,6 +29,7 @@ from stretto.lab.simulation.faults import (
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
+from stretto.lab.simulation.thresholds import Thresholds
 from stretto.lab.simulation.world import Costs
 from stretto.lab.support.distributions import log_uniform
 
@@ -75,6 +77,12 @@ _SHARE_OF_OVERLOAD = 0.08
 
 _SHARE_OF_UNEQUAL_DELAYS = 0.2
 """The share of runs with far replicas, among those without overload, if the faults are drawn."""
+
+_SHARE_OF_LONE_CALLERS = 0.5
+"""The share of runs with one caller for each client, among those without another special load, if the faults are drawn."""
+
+_SHARE_OF_LOW_THRESHOLDS, _SHARE_OF_LARGE_VALUES = 0.6, 0.15
+"""The shares of runs that take the paths of large states and of large results, if the faults are drawn."""
 
 _SHARE_OF_OLD_FILES = 0.5
 """The share of runs with old files, among those whose members change."""
@@ -139,7 +147,10 @@ def draw_spec(
     if "cpu_quota" in spec.weather:  # the queue must hold the input that arrives during throttling, or little else gets in
         limits = msgspec.structs.replace(spec.limits, max_pending_requests=Limits().max_pending_requests)
         spec = msgspec.structs.replace(spec, costs=msgspec.structs.replace(costs, queue=Costs().queue), limits=limits)
-    return _with_extras(spec, possible, random, fixed, has_deadlines=has_deadlines).with_settings(fixed.settings)
+    spec = _with_extras(spec, possible, random, fixed, has_deadlines=has_deadlines)
+    if not fixed.faults:
+        spec = _with_sizes(spec, Random(f"sizes/{seed}"))
+    return spec.with_settings(fixed.settings)
 
 
 def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
@@ -165,14 +176,59 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
     if RESTORE in possible and (stream := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
         spec = _with_fault(spec, RESTORE, stream, fixed)
+    return _with_load(spec, fixed)
+
+
+def _with_load(spec: SimulationSpec, fixed: Fixed) -> SimulationSpec:
+    """Give some runs one special load, or distances with a load that suits them."""
+    seed = spec.seed
     load = Random(f"overload/{seed}")
     if load.random() < (0 if fixed.faults else _SHARE_OF_OVERLOAD) or fixed.overload:
         spec = _overloaded(spec, load, fixed.operations)
-        if load.random() < 0.5:
-            spec = _with_short_intervals(spec)
-    elif not fixed.faults and (stream := Random(f"far/{seed}")).random() < _SHARE_OF_UNEQUAL_DELAYS:
-        spec = _with_far_replicas(spec, stream)
+        return _with_short_intervals(spec) if load.random() < 0.5 else spec
+    if fixed.faults:
+        return spec
+    if (stream := Random(f"far/{seed}")).random() < _SHARE_OF_UNEQUAL_DELAYS:
+        return _with_far_replicas(spec, stream)
+    if (stream := Random(f"lone/{seed}")).random() < _SHARE_OF_LONE_CALLERS:
+        return _with_lone_callers(spec, stream, fixed.operations)
     return spec
+
+
+def _with_lone_callers(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
+    """A copy in which each client makes one call at a time, and so uses its compiled normal case."""
+    clients, operations = random.randint(2, 4), operations or min(spec.operations, 300)
+    return msgspec.structs.replace(
+        spec,
+        clients=clients,
+        sessions=clients,
+        operations=operations,
+        queries=random.choice((0.5, 1.0)),
+        think_ns=max(1, round(spec.fault_ns * clients / operations * log_uniform(random, 0.05, 1))),
+        limits=msgspec.structs.replace(spec.limits, max_sessions=max(spec.limits.max_sessions, 2 * clients)),
+    )
+
+
+def _with_sizes(spec: SimulationSpec, random: Random) -> SimulationSpec:
+    """Give some runs large values, and some such low thresholds and small chunks that their states count as large."""
+    if random.random() < _SHARE_OF_LARGE_VALUES:
+        spec = msgspec.structs.replace(spec, value_bytes=round(log_uniform(random, LARGE / 2, 4 * LARGE)), keys=min(spec.keys, 30))
+    if random.random() >= _SHARE_OF_LOW_THRESHOLDS:
+        return spec
+    thresholds = Thresholds(
+        trimmed_log_entries=round(log_uniform(random, 1, 16)),
+        trimmed_log_bytes=round(log_uniform(random, 100, 20_000)),
+        small_chunks=random.choice((0, 0, 1, 2)),
+        held_chunks=random.randint(1, 4),
+        held_replies=random.randint(1, 4),
+        decoded_bytes=random.choice((0, 0, None)),
+    )
+    chunk_bytes = min(spec.limits.max_transfer_bytes, round(log_uniform(random, 128, 2_048)))
+    limits = msgspec.structs.replace(spec.limits, max_transfer_bytes=chunk_bytes)
+    if not spec.costs.execute_ns:  # an overloaded run is to take its checkpoints by execution time
+        interval = max(5, spec.operations // random.randint(5, 30))  # so that a lagging replica needs a checkpoint
+        limits = msgspec.structs.replace(limits, checkpoint_operations=min(limits.checkpoint_operations, interval))
+    return msgspec.structs.replace(spec, thresholds=thresholds, limits=limits)
 
 
 def _with_short_intervals(spec: SimulationSpec) -> SimulationSpec:
@@ -286,8 +342,8 @@ def _crowded(spec: SimulationSpec, random: Random, operations: int | None) -> Si
 
 _TRAITS = (
     ("replicas",),
-    ("clients", "sessions", "limits"),
-    ("operations", "keys", "think_ns", "queries"),
+    ("clients", "sessions", "limits", "thresholds"),
+    ("operations", "keys", "value_bytes", "think_ns", "queries"),
     ("durability", "identity_files", "faults", "strengths", "weather"),
     ("timeouts", "disk"),
     ("links", "order"),

@@ -159,6 +159,10 @@ class Simulation:
 
     def run(self) -> SimulationResult:
         """Run both parts. Call it once."""
+        with self.spec.thresholds.applied():
+            return self._run()
+
+    def _run(self) -> SimulationResult:
         violation: FoundViolation | None = None
         healed: tuple[int, int, dict[str, int]] | None = None
         try:

@@ -18,6 +18,7 @@ from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.faults import CLUSTER_UPGRADE, check_names, degradations
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Links
+from stretto.lab.simulation.thresholds import Thresholds
 from stretto.lab.simulation.world import Costs
 
 WRONG_NS = 10_000_000
@@ -48,8 +49,9 @@ _SINGLE = (
     "identity_files",
     "cloud",
     "cluster_version",
+    "value_bytes",
 )
-_TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk")
+_TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk", "thresholds")
 
 
 class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -119,6 +121,9 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cloud: Cloud = ""
     cluster_version: int = 0
     """The cluster version at the start; 0 for the default of `initial_cluster_version`."""
+    value_bytes: int = 0
+    """The size of written values, if the service's workload has this parameter; 0 for its default."""
+    thresholds: Thresholds = Thresholds()
 
     def initial_cluster_version(self) -> int:
         """By default the newest. It is 1 if a fault is to raise it, and for the null service, whose outcomes it cannot change."""

@@ -1,0 +1,54 @@
+"""The sizes at which rare paths begin. Simulated states never grow to the real ones, so a run may lower them.
+
+They are constants of their modules, and no settings of a cluster. A run replaces them in its whole process while it lasts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from importlib import import_module
+from typing import Annotated, TypeAlias
+
+import msgspec
+
+_Positive: TypeAlias = Annotated[int, msgspec.Meta(ge=1)]
+
+_CONSTANTS = (
+    ("trimmed_log_entries", "stretto.replication.rsm.state", "TRIMMED_LOG_ENTRIES"),
+    ("trimmed_log_bytes", "stretto.replication.rsm.state", "TRIMMED_LOG_BYTES"),
+    ("trimmed_log_bytes", "stretto.replication.recovery.catch_up", "TRIMMED_LOG_BYTES"),
+    ("small_chunks", "stretto.replication.rsm.state", "_SMALL_CHUNKS"),
+    ("held_chunks", "stretto.replication.recovery.checkpoint_writer", "MAX_HELD_CHUNKS"),
+    ("held_replies", "stretto.replication.recovery.state_transfer", "_MAX_HELD_REPLIES"),
+    ("decoded_bytes", "stretto.storage.store", "_MAX_DECODED_BYTES"),
+)
+"""Each field of `Thresholds`, with every module that reads its constant."""
+
+
+class Thresholds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The thresholds of one run. None keeps the real value."""
+
+    trimmed_log_entries: _Positive | None = None
+    """The committed entries that a trimmed log keeps."""
+    trimmed_log_bytes: _Positive | None = None
+    """The same in bytes. A replay or a catch-up trims the log whenever it has executed that much."""
+    small_chunks: int | None = None
+    """A state of more chunks is freed before a checkpoint is loaded."""
+    held_chunks: _Positive | None = None
+    """A checkpoint of more chunks is streamed to the disk."""
+    held_replies: _Positive | None = None
+    """Fetched entries are executed before the transfer ends once they fill this many replies."""
+    decoded_bytes: int | None = None
+    """A start reads the records of a larger data directory lazily."""
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Replace the constants within a `with` block."""
+        with ExitStack() as stack:
+            for field, module_name, constant in _CONSTANTS:
+                if (value := getattr(self, field)) is not None:
+                    module = import_module(module_name)
+                    stack.callback(setattr, module, constant, getattr(module, constant))
+                    setattr(module, constant, value)
+            yield
