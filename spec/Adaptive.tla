@@ -4,7 +4,7 @@
 (* With IsAdaptive = FALSE, that of Speculative Paxos (Ports et al., NSDI  *)
 (* 2015). docs/lab/specification.md lists what is checked and left out.    *)
 (*                                                                         *)
-(* Three abstractions keep the specification short:                        *)
+(* Four abstractions keep the specification short:                         *)
 (*                                                                         *)
 (* 1. A log stands for its hash, and for the results of executing it.      *)
 (* 2. A message may arrive at any time, repeatedly or never. So the        *)
@@ -13,6 +13,8 @@
 (* 3. Timers, the choice of path, admission control and the round of       *)
 (*    StartViewChange only decide when a step happens. Here, it may happen *)
 (*    whenever its safety conditions hold.                                 *)
+(* 4. A step that a restart undoes before any of its messages has left has *)
+(*    no effect. So a step includes its sync, except for Accept.           *)
 (*                                                                         *)
 (* Each "Code" line names a function of the package `stretto`.             *)
 (***************************************************************************)
@@ -24,10 +26,12 @@ CONSTANTS
     MaxView,
     MaxIncarnation,
     Leader(_),       \* the leader of each view
-    IsAdaptive
+    IsAdaptive,
+    HasDisk
 
 VARIABLES
     node,     \* [replica]: its state; see Blank
+    disk,     \* [replica]: the state in which it would restart
     held,     \* [view][replica]: the logs that its replies may have named
     acked,    \* [view][replica]: the matched ones. The leader's are its Prepares
     final,    \* the logs that some replica has committed
@@ -35,7 +39,7 @@ VARIABLES
     starts,   \* the StartView messages
     query     \* one read that skips the log; see NoQuery
 
-vars == <<node, held, acked, final, votes, starts, query>>
+vars == <<node, disk, held, acked, final, votes, starts, query>>
 
 Max(S) == CHOOSE x \in S : \A y \in S : x >= y
 Min(S) == CHOOSE x \in S : \A y \in S : x <= y
@@ -78,6 +82,7 @@ NoLogs == [v \in View |-> [r \in Replica |-> {}]]
 
 Init ==
     /\ node = [r \in Replica |-> Blank]
+    /\ disk = IF HasDisk THEN node ELSE <<>>
     /\ held = NoLogs /\ acked = NoLogs
     /\ final = {} /\ votes = {} /\ starts = {}
     /\ query = NoQuery
@@ -90,17 +95,35 @@ Leads(r) == r = Leader(node[r].view)
 \* Code: replication.reads.queries:Queries.on_query
 QueryReply(r, n) == [from |-> r, view |-> n.view, log |-> n.log, isMatched |-> n.matched = Len(n.log)]
 
-\* Replica r takes the state n. Within a view, it may reply about any position.
+HasUnsynced(n, d) == HasDisk /\ n.log # d.log
+
+\* Code: runtime.host.bursts:Bursts.sync
+MayReply(n, d) == IsNormal(n) /\ ~HasUnsynced(n, d)
+
+\* Replica r takes the state n, and its disk the state d. Within a view, it may
+\* reply about any position.
 \* Code: protocols.adaptive.replica:AdaptiveReplica.answer
 \* Code: protocols.speculative.replica:SpeculativeReplica.answer
-Become(r, n) ==
+Update(r, n, d) ==
     /\ node' = [node EXCEPT ![r] = n]
+    /\ disk' = IF HasDisk THEN [disk EXCEPT ![r] = d] ELSE disk
     /\ final' = final \cup Prefixes(UpTo(n.log, n.committed))
-    /\ IF IsNormal(n)
+    /\ IF MayReply(n, d)
        THEN /\ held' = [held EXCEPT ![n.view][r] = @ \cup Prefixes(n.log)]
             /\ acked' = [acked EXCEPT ![n.view][r] = @ \cup Prefixes(UpTo(n.log, n.matched))]
             /\ query' = IF query.isSent THEN [query EXCEPT !.replies = @ \cup {QueryReply(r, n)}] ELSE query
        ELSE UNCHANGED <<held, acked, query>>
+
+\* What a sync leaves on the disk of replica r in the state n.
+\* Code: replication.leader.log_replication:LeaderLog.replay
+\* Code: replication.views.view_change:ViewChange.replay
+Stored(r, n) == n
+
+\* No message waits for the sync of a commit, or of the match that it implies.
+\* Code: replication.rsm.state:ReplicatedState.commit_up_to
+OnlyCommits(old, new) == new = [old EXCEPT !.committed = new.committed, !.matched = Max({@, new.committed})]
+
+Become(r, n) == Update(r, n, IF OnlyCommits(node[r], n) THEN disk[r] ELSE Stored(r, n))
 
 -----------------------------------------------------------------------------
 (* When a call completes. The replicas H have named one log in view v, and *)
@@ -127,25 +150,26 @@ CompletedIn(v) ==
         LET M == Matchers(v, log) IN IsWrite(v, Holders(v, log), M) \/ IsCommit(M)}
 Completed == final \cup UNION {CompletedIn(v) : v \in View}
 
-\* From now on, each replica may reply to the query in every state; see Become.
+\* From now on, each replica may reply to the query in every state; see Update.
 \* Code: replication.clients.query_client:QueryCalls._send
 SendQuery ==
     /\ ~query.isSent
     /\ query' = [isSent  |-> TRUE,
                  before  |-> Completed,
-                 replies |-> {QueryReply(r, node[r]) : r \in {o \in Replica : IsNormal(node[o])}}]
-    /\ UNCHANGED <<node, held, acked, final, votes, starts>>
+                 replies |-> {QueryReply(r, node[r]) : r \in {o \in Replica : MayReply(node[o], disk[o])}}]
+    /\ UNCHANGED <<node, disk, held, acked, final, votes, starts>>
 
 -----------------------------------------------------------------------------
 (* Normal operation                                                        *)
 
-\* A request arrives, or is appended again after a rollback.
+\* A request arrives, or is appended again after a rollback. With a disk, the
+\* reply waits for Sync.
 \* Code: protocols.adaptive.replica:AdaptiveReplica.place
 \* Code: protocols.speculative.replica:SpeculativeReplica.place
 Accept(r, request) == LET n == node[r] IN
     /\ IsNormal(n) /\ request \notin Entries(n.log)
-    /\ Become(r, [n EXCEPT !.log = Append(@, request),
-                           !.matched = IF IsAdaptive /\ Leads(r) THEN @ + 1 ELSE @])
+    /\ Update(r, [n EXCEPT !.log = Append(@, request),
+                           !.matched = IF IsAdaptive /\ Leads(r) THEN @ + 1 ELSE @], disk[r])
     /\ UNCHANGED <<votes, starts>>
 
 \* Later entries may have completed on the fast path, so a replica keeps them
@@ -308,9 +332,28 @@ Enter(r, s) == LET n == node[r] IN
 \* Its messages stay in the network.
 \* Code: replication.recovery.state_drop:StateDrop.on_reply
 \* Code: replication.group:Group.take
-Crash(r) == LET next == node[r].incarnations[r] + 1 IN
+Crash(r) == LET next == node[r].incarnations[r] + 1
+                n == [Blank EXCEPT !.lastNormalView = -1, !.incarnations[r] = next] IN
     /\ next <= MaxIncarnation
-    /\ Become(r, [Blank EXCEPT !.lastNormalView = -1, !.incarnations[r] = next])
+    /\ Update(r, n, n)
+    /\ UNCHANGED <<votes, starts>>
+
+-----------------------------------------------------------------------------
+(* The disk                                                                *)
+
+\* The records since the last sync become durable together.
+\* Code: storage.store:Store.sync
+Sync(r) ==
+    /\ HasDisk
+    /\ Update(r, node[r], Stored(r, node[r]))
+    /\ UNCHANGED <<votes, starts>>
+
+\* A replica forgets what it has not synced, and keeps its incarnation.
+\* Code: replication.replica:Replica._replay
+\* Code: replication.views.view_change:ViewChange.resume
+Restart(r) ==
+    /\ HasDisk
+    /\ Update(r, disk[r], disk[r])
     /\ UNCHANGED <<votes, starts>>
 
 -----------------------------------------------------------------------------
@@ -324,6 +367,8 @@ Next ==
           \/ \E v \in View, known \in Incarnations : Vote(r, v, known)
           \/ \E s \in starts : Enter(r, s)
           \/ Crash(r)
+          \/ Sync(r)
+          \/ Restart(r)
     \/ \E v \in View, others \in SUBSET votes, known \in Incarnations, log \in Log : Start(v, others, known, log)
 
 Spec == Init /\ [][Next]_vars

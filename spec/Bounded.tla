@@ -36,18 +36,25 @@ ChangeView(v, known) ==
              \E log \in IF v <= LastServing THEN Log ELSE {Kept(others \cup {VoteOf(Leader(v), v, known)})} :
                 Start(v, others, known, log)
 
+\* No other replica can observe unsynced entries, so the steps of others can
+\* wait until these are synced or lost. A commit gets no Sync of its own: a
+\* replica that forgets it can commit again.
+Gathering == {r \in Replica : HasUnsynced(node[r], disk[r])}
+
 BoundedNext ==
+    IF Gathering # {} THEN \E r \in Gathering : Sync(r) \/ Restart(r) ELSE
     IF IsEnding THEN ChangeView(MaxView, Blank.incarnations) ELSE
     \/ \E r \in Replica : Serves(r) /\ Serve(r)
     \/ HasCommits /\ \E log \in IF IsAdaptive THEN final ELSE Completed, r \in Replica : Learn(r, log)
     \/ \E v \in 1..MaxView, known \in Knowable : ChangeView(v, known)
     \/ \E s \in starts : s.view <= LastServing /\ \E r \in Replica : Enter(r, s)
     \/ Crashed = {} /\ \E r \in Replica : Crash(r)
+    \/ \E r \in Replica : Restart(r)
     \/ HasRead /\ SendQuery
 
-\* Without commits and crashes, adaptive states count as equal if they differ
-\* only in messages that can no longer matter: replies that contradict the
-\* leader's log, if every fast quorum has the leader, and votes for a view
+\* Without commits, crashes and disks, adaptive states count as equal if they
+\* differ only in messages that can no longer matter: replies that contradict
+\* the leader's log, if every fast quorum has the leader, and votes for a view
 \* that has started.
 Relevant ==
     <<node, acked, starts, query,
@@ -83,4 +90,11 @@ AllVotes(Q) == Q
 OnlySupported(Q) == Supported(Latest(Q), CommitBase(Q), MergeSupport)
 LongerOfBoth(Q) == Longest({MatchedPrefix(Q), OnlySupported(Q)})
 KnownToAny(Q) == Highest({m.incarnations : m \in Q})
+
+RepliesAtOnce(n, d) == IsNormal(n)
+
+\* A follower recovers its matched position only from StartViews and commits.
+WithoutMatched(r, n) ==
+    IF r = Leader(n.lastNormalView) \/ n.lastNormalView # disk[r].lastNormalView THEN n
+    ELSE [n EXCEPT !.matched = Min({@, Max({disk[r].matched, n.committed})})]
 =============================================================================

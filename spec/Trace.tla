@@ -40,6 +40,7 @@ Reset ==
     /\ held' = NoLogs /\ acked' = NoLogs
     /\ final' = {} /\ votes' = {} /\ starts' = {}
     /\ query' = NoQuery
+    /\ UNCHANGED disk
 
 TraceInit == Init /\ done = 0
 

@@ -52,7 +52,7 @@ def validate(name: str, first_seed: int, runs: int | None) -> Verdict:
         INIT TraceInit NEXT TraceNext VIEW Progress ALIAS Progress
         CONSTANTS
             Replica = {set(range(replicas))} Request = {{}} Leader <- RoundRobin IsAdaptive = {str(protocol == "adaptive").upper()}
-            MaxView = {max(step.get("view", 0) for step in steps)} MaxIncarnation = {actions["Crash"]}
+            MaxView = {max(step.get("view", 0) for step in steps)} MaxIncarnation = {actions["Crash"]} HasDisk = FALSE
     """
     result = tlc.run("Trace", configuration, {"steps.ndjson": msgspec.json.Encoder().encode_lines(steps)})
     done = result.states - 1

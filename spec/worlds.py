@@ -15,6 +15,9 @@ class World:
     """How many of the views have normal operation: all, or all but the last."""
     commits: bool = False
     crash: bool = False
+    """Whether one replica may lose its whole state."""
+    disk: bool = False
+    """Whether replicas have disks, from which they may restart any number of times."""
     read: bool = False
     partitioned: bool = False
     adaptive: bool = True
@@ -22,12 +25,12 @@ class World:
 
     def configuration(self) -> str:
         """The text of TLC's configuration file."""
-        flags = {"HasCommits": self.commits, "HasRead": self.read, "IsAdaptive": self.adaptive}
+        flags = {"HasCommits": self.commits, "HasRead": self.read, "IsAdaptive": self.adaptive, "HasDisk": self.disk}
         return f"""
             INIT Init NEXT BoundedNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
             INVARIANTS Agreement Durability AtMostOnce LinearizableReads
             {"CONSTRAINT Partitioned" if self.partitioned else ""}
-            {"VIEW Relevant" if self.adaptive and not self.commits and not self.crash else ""}
+            {"VIEW Relevant" if self.adaptive and not (self.commits or self.crash or self.disk) else ""}
             CONSTANTS
                 Replica = {{{", ".join(f"r{index}" for index in range(self.replicas))}}}
                 Request = {{{", ".join("abcdef"[: self.requests])}}}
@@ -45,6 +48,7 @@ WORLDS = {
     "recovery": World(3, 1, views=3, serving=2, crash=True),
     "read": World(3, 1, serving=2, commits=True, read=True),
     "partition": World(5, 2, serving=2, commits=True, partitioned=True),
+    "disk": World(3, 1, commits=True, read=True, disk=True),
     "speculative-three": World(3, 2, commits=True, adaptive=False),
     "speculative-five": World(5, 2, adaptive=False),
     "speculative-recovery": World(3, 1, views=3, serving=2, crash=True, adaptive=False),
@@ -72,6 +76,8 @@ WEAKENED = {
         ("recovers-in-any-view", "recovery", "Admits <- Unchecked"),
         ("admitted-by-one-voter", "recovery", "Admitted <- KnownToAny"),
         ("vote-outlives-state", "recovery", "IsCurrent <- Unchecked"),
+        ("reply-before-sync", "disk", "MayReply <- RepliesAtOnce"),
+        ("matched-not-stored", "disk", "Stored <- WithoutMatched"),
         ("speculative-small-superquorum", "speculative-three", "Superquorum <- SmallSuperquorum"),
         ("speculative-merge-without-minimum", "speculative-recovery", "Kept <- OnlySupported"),
     )
