@@ -96,6 +96,13 @@ def test_a_mix_is_reported_by_method_and_place(namespaces_allowed, temporary, ca
 
 
 @pytest.mark.processes
+def test_protocols_with_sequencers_or_one_replica_are_measured(namespaces_allowed, temporary, capsys):
+    options = "--workers 1 --delay-ms 1 --systems nopaxos,unreplicated --calls put --pairs 1 --seconds 0.2 --json"
+    assert run(["bench", *options.split()]) == 0
+    assert [row["system"] for row in json.loads(capsys.readouterr().out)["rows"] if row["calls"]] == ["nopaxos", "unreplicated"]
+
+
+@pytest.mark.processes
 def test_the_servers_see_reordering_unless_multicast_is_serialised(namespaces_allowed, temporary, capsys):
     options = (
         "--workers 2 --rate 150 --network plain,serialised --delay-ms 4 --systems speculative --calls get --pairs 1 --seconds 1 --json"

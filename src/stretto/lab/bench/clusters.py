@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from stretto import catalog
 from stretto.core.config import ClusterConfig, Durability, Limits, Member, Multicast
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.servers import Servers
@@ -32,14 +33,15 @@ class Settings(NamedTuple):
     keys: bool = False
 
 
-CLUSTERS = {
+CLUSTERS = {name: Settings(name) for name in catalog.protocol_names()} | {
     "stretto": Settings(),
     "unicast": Settings(multicast=False),
     "keys": Settings(keys=True),
-    "speculative": Settings("speculative"),
     "multipaxos": Settings("multipaxos-batched", multicast=False),
+    "multipaxos-batched": Settings("multipaxos-batched", multicast=False),
     "multipaxos-unbatched": Settings("multipaxos", multicast=False),
 }
+"""By their names in `--systems`. There, unlike in the catalogue, "multipaxos" is the batched protocol."""
 
 
 class Cluster(Servers):
@@ -54,14 +56,19 @@ class Cluster(Servers):
         self.target = {"client": "stretto", "file": file}
         self.environment = {} if other is None else {"PYTHONPATH": str(other.source)}
         self.adapts_s = _PATH_CHANGE_S if config.protocol == "adaptive" and not site.is_loopback else 0.0
-        self.description = f"{config.n} replicas of {config.protocol}, {'with' if config.multicast else 'without'} multicast"
+        self.description = (
+            f"{config.n} replica{'s' if config.n > 1 else ''} of {config.protocol}, {'with' if config.multicast else 'without'} multicast"
+        )
         self.description += (", encrypted" if config.keys else "") + (f", from {other.source}" if other else "")
         self._write_files()
         self.processes = []
-        for index, host in enumerate(site.servers):
+        for index, host in enumerate(site.servers[: config.n]):
             command = [host.python, "-P", "-m", "stretto", "replica", "--config", file, "--index", index, "--bootstrap"]
             data = ["--data", f"{self._directory}/{index}"] if durability == "disk" else []
             self.processes.append(host.start(f"replica {index}", [*command, *data], self.environment))
+        for index, host in enumerate(site.servers[: len(config.sequencers)]):
+            command = [host.python, "-P", "-m", "stretto", "sequencer", "--config", file, "--index", index]
+            self.processes.append(host.start(f"sequencer {index}", command, self.environment))
         if other is None:
             self.wait_for(site.servers[0], probes.replicas_ready, file)
         else:  # it may have another message version, and no status command
@@ -100,13 +107,18 @@ class Cluster(Servers):
 
 
 def _configure(site: Site, name: str, settings: Settings, durability: Durability) -> ClusterConfig:
-    replicas = tuple(Member(host.address, host.free_port()) for host in site.servers)
+    definition = catalog.protocol(settings.protocol)
+    replicas = tuple(Member(host.address, host.free_port()) for host in site.servers[: definition.max_replicas])
+    sequencers = tuple(Member(host.address, host.free_port()) for host in site.servers[: definition.usual_sequencers])
+    members = (*replicas, *sequencers)
     multicast: Multicast | None = None
-    if settings.multicast and site.multicast is not None:
-        ports = set(site.servers[0].call("free_ports", len(replicas))) - {replica.port for replica in replicas}
+    is_routed = site.is_loopback or not sequencers  # a network carries the multicasts of clients, but not those of servers
+    if settings.multicast and site.multicast is not None and is_routed:
+        ports = set(site.servers[0].call("free_ports", len(members) + 1)) - {member.port for member in members}
         multicast = replace(site.multicast, port=ports.pop())
     return ClusterConfig(
         replicas,
+        sequencers=sequencers,
         protocol=settings.protocol,
         durability=durability,
         multicast=multicast,

@@ -8,6 +8,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+from stretto.catalog import protocol_names
 from stretto.cli.output import Progress, echo, print_facts, print_table
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, count, number, percent, plan_of
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 ON_LOOPBACK = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait", "etcd", "http", "etcd-http")
 ACROSS_NETWORK = ("stretto", "unicast", "speculative", "multipaxos", "multipaxos-unbatched", "redis-wait", "etcd", "echo")
-SYSTEMS = tuple(dict.fromkeys(ON_LOOPBACK + ACROSS_NETWORK))
+SYSTEMS = tuple(dict.fromkeys(ON_LOOPBACK + ACROSS_NETWORK + protocol_names()))
 
 _MAX_WRITERS = {"processes": 256, "threads": 1_000, "tasks": 10_000, "futures": 10_000}
 _WINDOW = {"warm_up_s": 0.1, "seconds": 0.5}
