@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from stretto.cli.main import run
+from stretto.lab.cli.testbed.reorder import _warn_of_low_load
 from stretto.lab.testbed import fabric, probe
 
 NAME = f"test-{os.getpid()}-cli"
@@ -78,3 +79,10 @@ def test_up_status_kill_revive_down(capsys: pytest.CaptureFixture[str]) -> None:
     assert stretto("down") == (0, f"testbed {NAME} is down\n")
     assert stretto("down") == (0, f"there was no testbed {NAME}\n")
     assert stretto("status")[0] == 1
+
+
+@pytest.mark.parametrize(("reached", "warns"), [(0.13, True), (0.0, True), (0.49, False), (None, False)])
+def test_links_far_below_the_requested_load_get_a_warning(capsys, reached, warns):
+    of_model = {"design": "plain", "load": 0.6}
+    _warn_of_low_load([of_model | {"link_load": reached}, of_model], 0.02)
+    assert ("--scale below 0.02" in capsys.readouterr().err) == warns

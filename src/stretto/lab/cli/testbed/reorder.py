@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 Print = Callable[[dict[str, Any]], None]
 
+_MIN_LOAD_SHARE = 2 / 3
+"""Links that carry less than this share of the requested load get a warning. Bursts overflow the queues, so they rarely carry all."""
+
 
 @click.command()
 @testbed_options
@@ -71,7 +74,7 @@ def command(
 
     try:
         with ready(name, topology, scale) as (fabric, controller, progress):
-            caption = _caption(fabric, runs[0], seeds)
+            caption, scale = _caption(fabric, runs[0], seeds), fabric.scale
             echo(caption, err=True)
             _run(fabric, controller, runs, model, show, progress)
     finally:
@@ -80,12 +83,25 @@ def command(
     for line in lines:
         if line.get("ignored"):
             echo(f"receivers ignored, with {line['design']}: {line['ignored']}", err=True)
+    _warn_of_low_load(lines, scale)
     if plot is not None:
         from stretto.lab.packets.drawing import draw_side_by_side
 
         panels = {on: rows for on in ("testbed", "model") if (rows := [line for line in lines if line["on"] == on])}
         with writing(plot):
             draw_side_by_side(panels, caption, plot)
+
+
+def _warn_of_low_load(lines: Sequence[dict[str, Any]], scale: float) -> None:
+    short = [line for line in lines if line.get("link_load") is not None and line["link_load"] < _MIN_LOAD_SHARE * line["load"]]
+    if short:
+        worst = min(short, key=lambda line: line["link_load"] / line["load"])
+        echo(
+            f"warning: --background asked for a load of {worst['load']:.0%}, but with {worst['design']} the links reached "
+            f"{worst['link_load']:.0%}, so the effect of queues is understated. Bring the testbed up with a --scale below {scale:g}, "
+            "and lower --rate in proportion",
+            err=True,
+        )
 
 
 def _runs(designs: Sequence[str], rates: Sequence[float], loads: Sequence[float], seeds: int, base: dict[str, Any]) -> list[Setting]:
