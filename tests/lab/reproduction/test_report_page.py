@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from dataclasses import replace
 from html.parser import HTMLParser
 from xml.etree import ElementTree
 
@@ -11,7 +12,7 @@ import msgspec
 import pytest
 
 from stretto.lab.reproduction.charts import Axis, Chart, Line, Table
-from stretto.lab.reproduction.claims import NSDI15, AtLeast, Claim, Finding, Near, judge
+from stretto.lab.reproduction.claims import NSDI15, STRETTO, AtLeast, Claim, Finding, Near, judge
 from stretto.lab.reproduction.drawing import draw
 from stretto.lab.reproduction.experiment import Experiment
 from stretto.lab.reproduction.report import Chapter, Run, page, results
@@ -53,6 +54,15 @@ RUN = Run("stretto reproduce", FACTS, {"replica": {"burst": 64}}, "a file", "17%
 @pytest.fixture(scope="module")
 def html() -> str:
     return page(RUN, chapters())
+
+
+def test_own_targets_are_counted_apart_from_the_claims_of_papers() -> None:
+    [chapter] = chapters()
+    met = chapter.verdicts[0]
+    own = replace(met, claim=replace(met.claim, paper=STRETTO))
+    papers, _, targets = page(RUN, [replace(chapter, shown=(), verdicts=[own, met, own])]).partition("own targets")
+    assert ">1 reproduced<" in papers
+    assert ">2 reproduced<" in targets
 
 
 class _Reader(HTMLParser):

@@ -9,15 +9,14 @@ from rich.progress import Progress, ProgressColumn, TaskID
 
 from stretto.cli.console import Console
 
-_INTERVAL_S = 60.0
-
 
 class Bars(Progress):
-    """Bars on a terminal, which vanish at the end. Elsewhere, as in the log of a run over night, a line a minute says how far it is."""
+    """Bars on a terminal, which vanish at the end. Elsewhere, as in the log of a run over night, it prints a line every `interval_s`."""
 
-    def __init__(self, *columns: ProgressColumn | str, console: Console) -> None:
+    def __init__(self, *columns: ProgressColumn | str, console: Console, interval_s: float = 60.0) -> None:
         super().__init__(*columns, console=console, transient=True)
-        self._next_line_s = monotonic() + _INTERVAL_S
+        self._interval_s = interval_s
+        self._next_line_s = monotonic() + self._interval_s
 
     def update(self, task_id: TaskID, *args: Any, **changes: Any) -> None:
         super().update(task_id, *args, **changes)
@@ -31,6 +30,6 @@ class Bars(Progress):
         now_s = monotonic()
         if self.console.is_terminal or now_s < self._next_line_s:
             return
-        self._next_line_s = now_s + _INTERVAL_S
+        self._next_line_s = now_s + self._interval_s
         task = self.tasks[task_id]
         self.console.print(f"{task.percentage:.0f}% after {task.elapsed or 0:.0f} s: {task.description}")

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json, progress_line
+from stretto.cli.output import Progress, print_json, progress_line
 from stretto.lab.cli.options import CommaSeparated, dask_option, seed_option, workers_option
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ _DEFAULT_OUT = Path("reproduction")
 
 
 @click.command("reproduce")
-@click.option("--quick", is_flag=True, help="Fewer points and seeds: about six minutes instead of an hour, on two cores.")
+@click.option("--quick", is_flag=True, help="Fewer points and seeds: about ten minutes instead of an hour, on two cores.")
 @click.option("--out", type=click.Path(path_type=Path), default=_DEFAULT_OUT, show_default=True, help="The directory for report and data.")
 @seed_option("The first seed; it decides every simulation.", 1)
 @click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="Output of stretto calibrate.  [default: calibrate now]")
@@ -61,8 +61,8 @@ def command(
     with closing(RowFile(out, fresh=not resume)) as file, ended_by_signals():
         costs, costs_from = steps.UNCALIBRATED
         if any(experiment.calibrated for experiment in chosen):
-            with progress_line(console, "calibrating") as show:
-                costs, costs_from = steps.costs_of(out, costs_file, not resume, lambda what, done: show(f"calibrating: {what}", done))
+            with _calibration_progress(console) as show:
+                costs, costs_from = steps.costs_of(out, costs_file, not resume, show)
         scope = Scope(quick, seed, costs, protocols())
         plan = runner.plan(chosen, scope, file)
         _announce(console, chosen, plan, scope, costs_from, workers, dask)
@@ -78,6 +78,19 @@ def command(
             written = steps.write(out, run, chapters, lambda what: show(what, None))
     _print(chapters, written, as_json)
     return 1 if any("error" in row for chapter in chapters for row in chapter.rows) else 0
+
+
+@contextmanager
+def _calibration_progress(console: Console) -> Iterator[Progress]:
+    from rich.progress import BarColumn
+
+    from stretto.lab.cli.bars import Bars
+
+    bars = Bars("{task.description}", BarColumn(), console=console, interval_s=5)
+    bars.live.auto_refresh = False  # the machine is being measured
+    with bars:
+        task = bars.add_task("calibrating", total=1)
+        yield lambda what, done: bars.update(task, description=f"calibrating: {what}", completed=done, refresh=True)
 
 
 def _words(quick: bool, out: Path, seed: int, costs_file: Path | None, only: Sequence[str]) -> str:
@@ -131,21 +144,22 @@ def _run(console: Console, plan: Plan, run: Callable[[Callable[[Job], None]], No
 
 
 def _print(chapters: Sequence[Chapter], written: Sequence[Path], as_json: bool) -> None:
+    from stretto.lab.reproduction.claims import by_source, tally
     from stretto.lab.reproduction.report import summary
 
-    claims = [summary(verdict, chapter.experiment) for chapter in chapters for verdict in chapter.verdicts]
     if as_json:
+        claims = [summary(verdict, chapter.experiment) for chapter in chapters for verdict in chapter.verdicts]
         print_json({"claims": claims, "files": [str(path) for path in written]})
         return
     from rich.table import Table
 
     from stretto.cli.console import Console
 
-    table = Table(box=None, pad_edge=False)
-    for column in ("claim", "paper", "here", "verdict"):
-        table.add_column(column)
-    for claim in claims:
-        table.add_row(claim["subject"], f"{claim['claimed']} ({claim['paper']})", claim["here"], claim["verdict"])
     console = Console()
-    console.print(table)
+    for heading, verdicts in by_source([verdict for chapter in chapters for verdict in chapter.verdicts]).items():
+        table = Table("claim", "claimed", "here", "verdict", box=None, pad_edge=False)
+        for verdict in verdicts:
+            claim = verdict.claim
+            table.add_row(claim.subject, f"{claim.number} ({claim.paper.short})", verdict.ours, verdict.outcome.value)
+        console.print(f"{heading}: {', '.join(tally(verdicts).values())}", table, "")
     console.print(f"report: {written[-1]}")

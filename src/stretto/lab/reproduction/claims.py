@@ -5,7 +5,8 @@ Each rule is an object with a description of itself, so a report states exactly 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
@@ -181,6 +182,21 @@ class Verdict:
     reason: str
     value: float | None = None
     commands: tuple[str, ...] = ()
+
+
+def by_source(verdicts: Sequence[Verdict]) -> dict[str, list[Verdict]]:
+    """The verdicts on the papers and those on Stretto's design goals, by heading. Meeting one's own goal reproduces nothing."""
+    groups = {
+        "The papers' claims": [verdict for verdict in verdicts if verdict.claim.paper != STRETTO],
+        "Stretto's own targets": [verdict for verdict in verdicts if verdict.claim.paper == STRETTO],
+    }
+    return {heading: group for heading, group in groups.items() if group}
+
+
+def tally(verdicts: Sequence[Verdict]) -> dict[Outcome, str]:
+    """For each outcome that occurs, a text such as "3 reproduced"."""
+    counts = Counter(verdict.outcome for verdict in verdicts)
+    return {outcome: f"{counts[outcome]} {outcome.value}" for outcome in Outcome if counts[outcome]}
 
 
 def judge(claim: Claim, rows: Rows) -> Verdict:

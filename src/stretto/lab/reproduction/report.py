@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
@@ -14,7 +13,7 @@ from typing import Any
 import msgspec
 
 from stretto.lab.reproduction.charts import Chart, Table
-from stretto.lab.reproduction.claims import Outcome, Paper, Verdict
+from stretto.lab.reproduction.claims import Outcome, Paper, Verdict, by_source, tally
 from stretto.lab.reproduction.drawing import Drawing, draw, variable
 from stretto.lab.reproduction.experiment import Experiment
 from stretto.lab.reproduction.rows import Row, Rows, to_csv
@@ -112,7 +111,7 @@ def _contents(chapters: Sequence[Chapter]) -> str:
     return f'<nav aria-label="Contents"><strong>Contents</strong><ol>{items}</ol></nav>'
 
 
-# The first section: all claims in one table
+# The first section: all claims at a glance
 
 
 def _opening(run: Run, verdicts: Sequence[Verdict]) -> Iterator[str]:
@@ -121,18 +120,24 @@ def _opening(run: Run, verdicts: Sequence[Verdict]) -> Iterator[str]:
     yield f'<p class="soft">{escape(" · ".join(run.facts.values()))}</p>'
     yield f"{_BUSY if run.busy else ''}</header>"
     yield '<section aria-labelledby="claims"><h2 id="claims">What was reproduced</h2>'
-    counted = Counter(verdict.outcome for verdict in verdicts)
+    for heading, group in by_source(verdicts).items():
+        yield f"<h3>{escape(heading)}</h3>"
+        yield from _overview(group)
+    yield f'<p class="note">{_NO_HAND}</p></section>'
+
+
+def _overview(verdicts: Sequence[Verdict]) -> Iterator[str]:
     yield '<ul class="tally">'
-    yield from (f"<li>{_badge(outcome, f'{counted[outcome]} {outcome.value}')}</li>" for outcome in Outcome if counted[outcome])
-    head = "".join(f"<th scope=col>{name}</th>" for name in ("claim", "paper", "here", "verdict"))
+    yield from (f"<li>{_badge(outcome, text)}</li>" for outcome, text in tally(verdicts).items())
+    head = "".join(f"<th scope=col>{name}</th>" for name in ("claim", "claimed", "here", "verdict"))
     yield f'</ul><div class="scroll"><table class="summary"><thead><tr>{head}</tr></thead><tbody>'
     for verdict in verdicts:
         claim = verdict.claim
         name = f'<a href="#claim-{claim.name}">{escape(claim.subject)}</a>'
         where = f'<span class="soft">{escape(claim.paper.short)}, {escape(claim.section)}</span>'
-        yield f'<tr><td>{name}<br>{where}</td><td data-name="paper">{escape(claim.number)}</td>'
+        yield f'<tr><td>{name}<br>{where}</td><td data-name="claimed">{escape(claim.number)}</td>'
         yield f'<td data-name="here">{escape(verdict.ours)}</td><td>{_badge(verdict.outcome)}</td></tr>'
-    yield f'</tbody></table></div><p class="note">{_NO_HAND}</p></section>'
+    yield "</tbody></table></div>"
 
 
 def _badge(outcome: Outcome, text: str | None = None) -> str:
