@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Measures every figure of performance.md, and draws its pictures. Run it as root on an idle machine.
-# It needs what .ci/run installs: Redis, etcd and its client, and the packages of tests/redis/node.
+# Measures every figure of performance.md and the paper's figures on real processes, and draws their pictures.
+# Run it as root on an idle machine. It needs what .ci/run installs: Redis, etcd and its client, and the packages of tests/redis/node.
 set -u
 cd "$(dirname "$0")" || exit
 trap 'exit 130' INT
-delays=$(mktemp)
-trap 'rm "$delays"' EXIT
+results=$(mktemp -d)
+delays=$results/delays.json
+trap 'rm -r "$results"' EXIT
 status=0
 
 run() {
@@ -27,6 +28,9 @@ run bench "${writes[@]}" --delay-ms 0.25,1 --durability disk --systems stretto,m
 run bench "${writes[@]}" --network zones --systems unicast,$others
 run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
 run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
+
+run reproduce --quick --only measured --out "$results"
+python pictures/throughput.py "$results" pictures/throughput.png || status=1
 
 run bench --workers 1,4,16,48 --systems stretto,redis-wait,redis
 run bench --workers 1,16 --systems stretto,multipaxos,unicast,keys

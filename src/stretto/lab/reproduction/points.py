@@ -254,6 +254,35 @@ class Real(Point, frozen=True, tag="real"):
         return self.seconds + self.warm_up_s + 1 + 0.2 * self.client_processes
 
 
+class EqualShares(Point, frozen=True, tag="equal-shares"):
+    """Real replicas with equal shares of a core, and one call in each request and datagram. `pure`: without the C extensions."""
+
+    protocol: str
+    sessions: int
+    seconds: float
+    pure: bool
+
+    alone = True
+
+    def run(self) -> Figures:
+        """See `stretto.lab.bench.cpu_shares`."""
+        from stretto.lab.bench.cpu_shares import measure_with_shares
+        from stretto.lab.bench.plan import Plan
+
+        plan = Plan(1, self.sessions, self.seconds, warm_up_s=0.5, one_call_per_request=True, one_request_per_datagram=True)
+        figures = measure_with_shares(plan, self.protocol, _silent, pure=self.pure)
+        wanted = ("throughput_ops_s", "latency_us", "utilisation", "datagrams_per_op", "view_changes", "failures")
+        return {name: figures[name] for name in wanted}
+
+    def command(self) -> str:
+        """All points of the experiment: no other command reserves CPU time."""
+        return "stretto reproduce --only measured"
+
+    def expected_s(self) -> float:
+        """The measured time, the warm-up, and the start of the processes."""
+        return self.seconds + 2.5
+
+
 class AcrossNetwork(Point, frozen=True, tag="across-network"):
     """Writes of real processes across an emulated network. The fields are options of `stretto bench --workers`."""
 
@@ -361,7 +390,19 @@ class Switched(Point, frozen=True, tag="switched"):
         return self.seconds + 7
 
 
-AnyPoint = Simulated | Reconciling | Alternating | ClockFault | Transacting | Ordering | Real | AcrossNetwork | SwitchedOrdering | Switched
+AnyPoint = (
+    Simulated
+    | Reconciling
+    | Alternating
+    | ClockFault
+    | Transacting
+    | Ordering
+    | Real
+    | EqualShares
+    | AcrossNetwork
+    | SwitchedOrdering
+    | Switched
+)
 
 
 def _expected_s(spec: SimulationSpec) -> float:

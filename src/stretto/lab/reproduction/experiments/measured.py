@@ -1,19 +1,21 @@
-"""The paper's four figures, measured on real processes across an emulated network."""
+"""The paper's four figures, measured on real processes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from math import inf
 
+from stretto.lab.bench import cpu_shares
 from stretto.lab.bench.sites import emulated
 from stretto.lab.bench.sites.carrier import LATE_S
 from stretto.lab.bench.sites.networks import CLIENTS, JITTER, Network
 from stretto.lab.reproduction.charts import Axis, Chart, Table, chart_or_none, line
 from stretto.lab.reproduction.claims import AtLeast, AtMost, Claim, Explained, Finding, Near, Rule
 from stretto.lab.reproduction.experiment import Experiment, Scope
-from stretto.lab.reproduction.experiments import argument
+from stretto.lab.reproduction.experiments import argument, peak_throughput
 from stretto.lab.reproduction.experiments.disorder import crossing
 from stretto.lab.reproduction.points import AcrossNetwork, AnyPoint
 from stretto.lab.reproduction.rows import Missing, Rows
@@ -34,6 +36,8 @@ _SPEED_UP = f"{_PAXOS}.ratio.ratio"
 
 
 def _points(scope: Scope) -> Iterator[AnyPoint]:
+    if not cpu_shares.missing():
+        yield from peak_throughput.points(scope)
     if emulated.missing():
         return
     rounds = scope.sized(3, 10)
@@ -65,12 +69,15 @@ def _latency(rows: Rows) -> Finding:
 
 
 def _throughput(rows: Rows) -> Finding:
+    if rows.where(part=peak_throughput.PART):
+        return peak_throughput.ratio(rows, pure=False)
     mine = rows.where(part="load", rate=0.0)
     ratio = mine.median(_SPEED_UP)
     ours, theirs = (mine.median(f"{system}.leader_cpu_us") for system in _BOTH)
-    reason = "All processes share this machine's cores. On separate machines, the leader's CPU time would set the limit: "
+    reason = "No CPU time could be reserved, which needs root, chrt and access to all cores. So all processes share the cores. "
+    reason += "On separate machines, the leader's CPU time would set the limit: "
     reason += f"{ours:.0f} us a call against {theirs:.0f} us."
-    return Finding(ratio, f"{ratio:.1f} times; {theirs / ours:.1f} times by the leader's CPU time", reason, _commands(mine))
+    return Finding(ratio, f"{ratio:.1f} times on shared cores; {theirs / ours:.1f} times by the leader's CPU time", reason, _commands(mine))
 
 
 def _relative(rows: Rows) -> Rows:
@@ -96,6 +103,8 @@ def _crossing(rows: Rows) -> Finding:
 
 
 def _show(rows: Rows) -> Iterator[Chart | Table | None]:
+    yield peak_throughput.chart(rows)
+    yield peak_throughput.table(rows)
     yield _designs(rows.where(part="order"))
     lines = [line(_relative(rows).where(protocol=name), name, "rate", "throughput_ops_s") for name in ("speculative", "multipaxos")]
     x, y = Axis("copies of multicasts held back", log=True, percent=True, zero=1e-4), Axis("throughput relative to Paxos", least=0)
@@ -126,18 +135,30 @@ def _claim(name: str, rule: Rule, find: Callable[[Rows], Finding]) -> Claim:
     return replace(claim, name=f"measured-{name}", subject=f"{claim.subject}: real processes", rule=rule, find=find, simulated=claim.name)
 
 
+_THROUGHPUT = _claim("throughput", AtLeast(2.6), _throughput)
+_PURE_THROUGHPUT = replace(
+    _THROUGHPUT,
+    name="measured-throughput-pure",
+    subject=f"{_THROUGHPUT.subject}, without C",
+    find=partial(peak_throughput.ratio, pure=True),
+    simulated=None,
+)
+
 EXPERIMENT = Experiment(
     "measured",
     "The paper's figures on real processes",
     "Do the paper's figures appear without any cost taken from it?",
     "Three replicas and their clients run in network namespaces of this machine. Their packets follow the paths of the paper's twelve "
     f"switches, over links whose delay varies by {JITTER:.0%}. Links have no bandwidth or queues. It needs an idle machine, and root or "
-    "user namespaces; without those it has no points.",
+    "user namespaces; without those it has no points. As root, throughput is measured on loopback instead, with "
+    f"{cpu_shares.SHARE:.0%} of a core reserved for each replica, so that the busiest one sets the limit. Each call then has its own "
+    "request and datagram, and all protocols have longer timeouts.",
     _points,
     _show,
     (
         _claim("order", Explained(AtLeast(100, even=2)), _order),
-        _claim("throughput", AtLeast(2.6), _throughput),
+        _THROUGHPUT,
+        _PURE_THROUGHPUT,
         _claim("latency", AtMost(0.6), _latency),
         _claim("crossing", Near(1e-3, 3, 10), _crossing),
     ),
