@@ -69,7 +69,7 @@ class ServiceCodec:
     def decode(self, method: str, result: bytes) -> Any:
         """Decode the result of a call of `method`: return what it returned, or raise the ApplicationError with which it failed."""
         if result.startswith(FAILURE):
-            raise self._not_active(method, result) or self._gated(method, result) or self.failure(result)
+            raise self._not_active(method, result) or self._refused(method, result) or self.failure(result)
         decode = self.method(method).decode_result
         try:
             try:
@@ -89,10 +89,15 @@ class ServiceCodec:
                 return NotActive(f"this call of {method} needs version {first_version(new)} of {self.name}, which is not the active one")
         return None
 
-    def _gated(self, method: str, result: bytes) -> ApplicationError | None:
-        """Add the remedy to the refusal of a method with a `gated_parameter`. A client may not know the name of the replicas' service."""
-        if not result.endswith(_OTHER_CODE.encode()) or (known := self.methods.get(method)) is None or known.legacy is None:
+    def _refused(self, method: str, result: bytes) -> ApplicationError | None:
+        """Add the method and the remedy to a refusal. A client may not know the name of the replicas' service."""
+        if not result.endswith(_OTHER_CODE.encode()):
             return None
+        if (known := self.methods.get(method)) is None or known.legacy is None:
+            return ApplicationError(
+                f"{self.failure(result)}; the replicas lack {self.name}.{method}, or it has other parameters there. If you have edited the"
+                " service, restart them with the new code (see docs/how-to/change-a-service.md); otherwise give the caller their code"
+            )
         return ApplicationError(f"{self.failure(result)}; if it passed {[*known.parameters][-1]}= to {method}, {UPGRADE_NOTE}")
 
     def method(self, name: str) -> Method:
