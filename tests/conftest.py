@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from hosting import Processes
     from stretto.core.config import ClusterConfig
     from stretto.lab.torture.namespaces import Network
+    from support.edited_services import Sources
 
 pytest.register_assert_rewrite("support")
 
@@ -78,6 +79,15 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 _END_SECONDS = 30.0
+
+
+@pytest.fixture
+def sources(tmp_path: Path) -> Iterator[Sources]:
+    """Writes and imports editions of a service."""
+    from support.edited_services import Sources
+
+    with Sources(tmp_path) as editions:
+        yield editions
 
 
 @pytest.fixture

@@ -39,6 +39,7 @@ OUTSIDE_THE_RULES = {
     "stretto.redis.lua.c_stack",
     "stretto.redis.migrate",
     "stretto.services.deep_stack",
+    "stretto.services.edits.project",
     "stretto.services.interruption",
 }
 """Parts of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""

@@ -15,6 +15,7 @@ from stretto.core.errors import ApplicationError
 from stretto.core.state_machine import mutable_attribute_warning
 from stretto.services.attributes import is_mutable
 from stretto.services.constants import ConstantWatch
+from stretto.services.edits.clock_scan import log_clock_warnings
 from stretto.services.encoded_containers import mutable_type_of
 from stretto.services.service import Service, ServiceCodec, ServiceMachine
 from stretto.services.signatures import Method, Runner
@@ -60,6 +61,7 @@ class CallInspector:
         machine.replace_methods(self.codec.methods)
         context.encode_event = partial(self._encode, context.encode_event, msgspec.msgpack.decode, f"an event of {self.codec.name}")
         self._warn(self._stored_losses(context.copies.initial))
+        log_clock_warnings(type(service))
 
     @contextmanager
     def inspecting(self) -> Iterator[None]:

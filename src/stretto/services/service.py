@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any
@@ -14,11 +14,13 @@ from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_allocation_failure
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
+from stretto.core.user_code import UserCode
 from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
 from stretto.services.constants import ConstantWatch
 from stretto.services.deep_stack import STACK_BYTES, on_own_stack, with_reserve
 from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
+from stretto.services.edits.project import user_modules
 from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, may_hide_overflow, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
@@ -94,6 +96,15 @@ class ServiceMachine:
         self._bind(self._instances[0])
         self.version = 1
         self.set_cluster_version(CLUSTER_VERSION)
+
+    @cached_property
+    def user_code(self) -> UserCode | None:
+        """See `stretto.core.user_code`; None for a built-in service."""
+        if not user_modules(type(self._instances[-1].service)):
+            return None
+        from stretto.services.edits.service_code import ServiceCode  # clients import this module too, and do without that one
+
+        return ServiceCode(self._instances)
 
     @property
     def mutable_attributes(self) -> list[str]:

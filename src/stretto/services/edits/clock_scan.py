@@ -1,0 +1,191 @@
+"""Finds clocks and randomness in the source of a service's operations, and of the project's functions that they call.
+
+The scan is a heuristic. So it runs none of that code, its findings change no behaviour, and its own failures are ignored.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import linecache
+import os
+import re
+import warnings
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, WeakSet
+
+import msgspec
+
+from stretto.services.edits.liveness import body_of, live_nodes
+from stretto.services.edits.project import Project
+from stretto.services.edits.scope import Scope, attribute_of, is_class, unwrapped
+from stretto.services.failures import logger
+
+_CLOCK = re.compile(
+    r"time\.(time|time_ns|strftime|localtime|gmtime|ctime|asctime)|date(time)?\.(now|utcnow|today)|django\.utils\.timezone\.now"
+)
+_RANDOM = re.compile(r"uuid\.uuid[1467]|secrets\.(token|rand)\w+|posix\.urandom|(random\.)?(System)?Random\.[a-z]\w+")
+_TIME_ARGUMENT = {"time.strftime": 1, "time.localtime": 0, "time.gmtime": 0, "time.ctime": 0, "time.asctime": 0}
+"""The index of the argument that these functions use instead of the clock."""
+
+_OUTPUT = re.compile(r"(.*\.)?(p?print|debug|info|warn|warning|error|exception|critical|log|observe|std(out|err)\.write)")
+_HOOKS = ("__init__", "upgrade", "restored")
+
+_scanned: WeakKeyDictionary[type, tuple[str, ...]] = WeakKeyDictionary()
+_logged: WeakSet[type] = WeakSet()
+
+
+class _Use(NamedTuple):
+    expression: str
+    location: str
+    remedy: str
+
+
+def clock_warnings(service_class: type) -> tuple[str, ...]:
+    """A warning for each use of a clock or of randomness whose value is not only logged."""
+    if service_class not in _scanned:
+        _scanned[service_class] = ()
+        with suppress(Exception):
+            _scanned[service_class] = tuple(_scan(service_class))
+    return _scanned[service_class]
+
+
+def log_clock_warnings(service_class: type) -> None:
+    """Log the warnings, once for each class. `warnings.warn` would fail programs that run with `-W error`."""
+    if service_class not in _logged:
+        _logged.add(service_class)
+        for text in clock_warnings(service_class):
+            logger.warning(text)
+
+
+def _scan(service_class: Any) -> Iterator[str]:
+    entries = [(name, attribute_of(service_class, name)) for name, each in service_class.__stretto_methods__.items() if not each.is_query]
+    entries += [(name, vars(base).get(name)) for base in service_class.__mro__ for name in _HOOKS]
+    scanner = _Scanner(Project(service_class))
+    callers: dict[_Use, set[str]] = {}
+    for name, function in entries:
+        for use in scanner.uses_in(function, service_class):
+            callers.setdefault(use, set()).add(f"{service_class.__name__}.{name}")
+    for use, names in callers.items():
+        yield (
+            f"{', '.join(sorted(names))}: {use.expression} at {use.location} differs between executions, so replicas can store different"
+            f" data, and a restart can change it; use {use.remedy}"
+        )
+
+
+class _Scanner:
+    """Follows calls within a project, and remembers the uses of each function."""
+
+    def __init__(self, project: Project) -> None:
+        self._project = project
+        self._uses: dict[tuple[FunctionType, type, bool], list[_Use]] = {}
+
+    def uses_in(self, function: Any, owner: type, is_result_used: bool = True) -> list[_Use]:
+        """The uses in a function and in those that it calls. `owner`: the class of `self`."""
+        function = unwrapped(function)
+        if type(function) is not FunctionType:
+            return []
+        key = function, owner, is_result_used
+        if key not in self._uses:
+            self._uses[key] = []  # for recursive calls
+            found = [*self.uses_in(vars(function).get("__wrapped__"), owner, is_result_used)]
+            if self._is_ours(function):
+                with suppress(Exception):  # such as a missing source file
+                    found += self._find_uses(function, owner, is_result_used)
+            self._uses[key] = list(dict.fromkeys(found))
+        return self._uses[key]
+
+    def _is_ours(self, function: Any) -> bool:
+        names = function.__globals__ if type(function) is FunctionType else {}
+        return "__file__" in names and self._project.has(names["__name__"], names["__file__"])
+
+    def _find_uses(self, function: FunctionType, owner: type, is_result_used: bool) -> Iterator[_Use]:
+        scope = Scope(function, owner)
+        mentioned = (callee for value in scope.mentioned() for callee in _callees(value, owner))
+        if not any(_remedy_for(callee) or self.uses_in(callee, self_class) for _, callee, self_class in mentioned):
+            return
+        scope.add_imports(tree := _tree_of(function))
+        live = live_nodes(tree, partial(self._is_output, scope), is_result_used=is_result_used)
+        for node in (node for statement in body_of(tree) for node in ast.walk(statement)):
+            if isinstance(node, ast.Attribute) and type(target := scope.resolve(node)) is property:
+                yield from self.uses_in(target, owner, node in live)
+            elif isinstance(node, ast.Call):
+                for description, callee, self_class in _callees(scope.resolve(node.func), owner, node):
+                    if node in live and (remedy := _remedy_for(callee, node)):
+                        location = f"{os.path.basename(function.__code__.co_filename)}:{node.lineno}"
+                        yield _Use(description or f"{ast.unparse(node.func)}()", location, remedy)
+                    if node in live or not description:  # a record that is only logged stores nothing
+                        yield from self.uses_in(callee, self_class, node in live)
+
+    def _is_output(self, scope: Scope, call: ast.Call) -> bool:
+        """Judge a function of the project by its body, and any other by its name."""
+        callee = unwrapped(scope.resolve(call.func))
+        if self._is_ours(callee):
+            with suppress(KeyError):
+                return not live_nodes(_tree_of(callee), _has_output_name, is_result_used=False)
+        return _has_output_name(call)
+
+
+def _has_output_name(call: ast.Call) -> bool:
+    return _OUTPUT.fullmatch(ast.unparse(call.func)) is not None
+
+
+def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
+    """What to use instead of a function; None unless it is a clock or a source of randomness."""
+    function = unwrapped(function)
+    if type(function) not in (FunctionType, BuiltinFunctionType, ClassMethodDescriptorType):
+        return None
+    name = f"{getattr(function, '__module__', None) or ''}.{function.__qualname__}".lstrip(".")
+    if call is not None and name in _TIME_ARGUMENT and len(call.args) > _TIME_ARGUMENT[name]:
+        return None
+    if _CLOCK.fullmatch(name):
+        return "self.now_ns"
+    return "self.random, a counter or an argument" if _RANDOM.fullmatch(name) else None
+
+
+def _callees(target: Any, owner: type, call: ast.Call | None = None) -> Iterator[tuple[str, Any, type]]:
+    """Yield what a call of `target` runs: a description unless that is the target itself, the function, and the class of its `self`."""
+    if not is_class(target):
+        yield "", target, owner
+        return
+    yield f"{target.__name__}.__post_init__", attribute_of(target, "__post_init__"), target
+    arguments, keywords = ([], set()) if call is None else (call.args, {keyword.arg for keyword in call.keywords})
+    if None not in keywords and not any(isinstance(argument, ast.Starred) for argument in arguments):
+        for name, factory in _default_factories(target)[len(arguments) :]:
+            if name not in keywords:
+                yield f"the default_factory of {target.__name__}.{name}", factory, target
+
+
+def _default_factories(kind: Any) -> list[tuple[str, Any]]:
+    """The parameter name and default factory of each field of a record; empty for any other class."""
+    if attribute_of(kind, "__pydantic_root_model__") is not None:
+        return [(field.alias or name, field.default_factory) for name, field in kind.model_fields.items()]
+    if issubclass(kind, msgspec.Struct):
+        return [(field.name, field.default_factory) for field in msgspec.structs.fields(kind)]
+    fields = dataclasses.fields(kind) if attribute_of(kind, "__dataclass_fields__") else ()
+    return [(field.name, field.default_factory) for field in sorted(fields, key=lambda field: field.kw_only is True or not field.init)]
+
+
+def _tree_of(function: FunctionType) -> ast.AST:
+    """The syntax tree of a function. Raises KeyError if it has no source."""
+    code = function.__code__
+    linecache.checkcache(code.co_filename)
+    return _functions_in("".join(linecache.getlines(code.co_filename, function.__globals__)))[code.co_firstlineno, code.co_name]
+
+
+@lru_cache(maxsize=8)
+def _functions_in(source: str) -> dict[tuple[int, str], ast.AST]:
+    """The functions in a file, by first line and name."""
+    with warnings.catch_warnings(action="ignore"):  # the import has given any SyntaxWarning already
+        tree = ast.parse(source)
+    functions: dict[tuple[int, str], ast.AST] = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef):
+            functions[(node.decorator_list[0] if node.decorator_list else node).lineno, node.name] = node
+        elif isinstance(node, ast.Lambda):
+            functions[node.lineno, "<lambda>"] = node
+    return functions

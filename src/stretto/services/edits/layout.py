@@ -1,0 +1,151 @@
+"""The layout of a state: the names of fields and enum members that give its encoded values their meaning.
+
+Checkpoints and backups store it, so that edited code can compare its types with classes that no longer exist. These structs are therefore
+a stored format: they may only gain fields at the end, with defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from types import NoneType
+from typing import Any, TypeAlias
+from uuid import UUID
+
+from msgspec import Struct, inspect
+
+from stretto.services.containers import List, SortedSet
+from stretto.services.undo_log import Container
+from stretto.services.values.models import expand
+
+Type: TypeAlias = tuple[int, ...]
+"""The alternatives of a type, as indices of `Layout.shapes`. Plain scalars and `Any` have none."""
+
+Key: TypeAlias = int | str
+"""What identifies a field or an enum member in the encoding: a name, a position or a value."""
+
+
+class Field(Struct, array_like=True):
+    """A field of a record."""
+
+    name: str
+    type: Type
+    default: tuple[str, ...]
+    """The default as text; for an enum member, both its name and its value. Empty if there is none, or if it is a composite."""
+
+
+class Record(Struct, array_like=True, tag=0):
+    """A dataclass, struct, model, named tuple or typed dict."""
+
+    name: str
+    is_positional: bool
+    fields: dict[Key, Field]
+    tags: dict[Key, tuple[Any, ...]]
+    """The values of its tag and its `Literal` fields, which tell the members of a union apart."""
+
+
+class Members(Struct, array_like=True, tag=1):
+    """An enum, with the names of its members by value."""
+
+    name: str
+    names: dict[Key, str]
+
+
+class Items(Struct, array_like=True, tag=2):
+    """A list or tuple. It has a type for each position, or a single type for all."""
+
+    types: tuple[Type, ...]
+
+
+class Entries(Struct, array_like=True, tag=3):
+    """A dict."""
+
+    key: Type
+    value: Type
+
+
+Shape: TypeAlias = Record | Members | Items | Entries
+
+
+class ContainerLayout(Struct, array_like=True):
+    """The type of a container's state."""
+
+    type: Type
+    is_list: bool
+    is_set: bool
+
+
+class Layout(Struct, array_like=True):
+    """The containers of one version of a service. Types refer to `shapes` by index, since they may be recursive."""
+
+    version: int
+    containers: dict[str, ContainerLayout]
+    shapes: list[Shape]
+
+
+def layout_of(version: int, containers: Mapping[str, Container]) -> Layout:
+    """Describe the containers of a version."""
+    table = _ShapeTable()
+    layouts = {
+        name: ContainerLayout(table.add(inspect.type_info(each.state_type())), isinstance(each, List), isinstance(each, SortedSet))
+        for name, each in containers.items()
+    }
+    return Layout(version, layouts, table.shapes)
+
+
+class _ShapeTable:
+    """Collects the shapes of types, with each class once."""
+
+    def __init__(self) -> None:
+        self.shapes: list[Shape] = []
+        self._classes: dict[Any, Type] = {}
+
+    def add(self, described: inspect.Type) -> Type:
+        info: Any = expand(described)
+        if getattr(info, "cls", None) in self._classes:
+            return self._classes[info.cls]
+        match info:
+            case inspect.Metadata():
+                return self.add(info.type)
+            case inspect.UnionType():
+                return tuple(index for member in info.types for index in self.add(member))
+            case inspect.TupleType():
+                return self._append(Items(tuple(map(self.add, info.item_types))))
+            case inspect.CollectionType():
+                return self._append(Items((self.add(info.item_type),)))
+            case inspect.DictType():
+                return self._append(Entries(self.add(info.key_type), self.add(info.value_type)))
+            case inspect.EnumType():
+                names = {member.value: member.name for member in info.cls if _is_key(member.value)}
+                return self._classes.setdefault(info.cls, self._append(Members(info.cls.__name__, names)))
+        return self._add_record(info) if hasattr(info, "fields") else ()
+
+    def _add_record(self, info: Any) -> Type:
+        record = Record(info.cls.__name__, isinstance(info, inspect.NamedTupleType) or getattr(info, "array_like", False), {}, {})
+        self._classes[info.cls] = self._append(record)  # before its fields, which may refer to it
+        if getattr(info, "tag", None) is not None:
+            record.tags[0 if record.is_positional else info.tag_field] = (info.tag,)
+        for position, field in enumerate(info.fields, start=len(record.tags)):
+            key = position if record.is_positional else field.encode_name
+            record.fields[key] = Field(field.name, self.add(field.type), _default_texts(field.default))
+            if isinstance(field.type, inspect.LiteralType) and all(map(_is_key, field.type.values)):
+                record.tags[key] = field.type.values
+        return self._classes[info.cls]
+
+    def _append(self, shape: Shape) -> Type:
+        self.shapes.append(shape)
+        return (len(self.shapes) - 1,)
+
+
+def _is_key(value: Any) -> bool:
+    return type(value) is str or (type(value) is int and value.bit_length() < 64)
+
+
+def _default_texts(default: Any) -> tuple[str, ...]:
+    if isinstance(default, Enum):
+        return str(default.name), repr(default.value)
+    if isinstance(default, float) and default.is_integer():
+        return (repr(int(default)),)
+    return (repr(default),) if isinstance(default, (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta)) else ()

@@ -1,0 +1,151 @@
+"""Finds stored values that edited types would lose or misread, although they decode without an error.
+
+Two layouts show which values are at risk. Only such a value in the data is a loss, so a field that nothing stores may go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import pairwise, product
+from typing import Any, NamedTuple
+
+import msgspec
+
+from stretto.services.edits.layout import Entries, Items, Key, Layout, Members, Record, Shape, Type
+
+_decode_chunk = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
+
+
+class _Change(NamedTuple):
+    """The differences between an old shape and a new one."""
+
+    if_present: dict[Key, str]
+    """The loss if a value has this field, or is this enum member."""
+    if_absent: dict[Key, str]
+    """The loss if a value omits this field."""
+    parts: dict[Key, tuple[Type, Type]]
+    """The old and the new type of each part; see `_values_at`."""
+
+
+class LossFinder:
+    """Checks the chunks of one state that was stored with the `old` layout, in their order."""
+
+    def __init__(self, old: Layout, new: Layout) -> None:
+        self._old, self._new = old, new
+        self._changes: dict[tuple[int, int], _Change] = {}
+        kept = {name: (before, new.containers[name]) for name, before in old.containers.items() if name in new.containers}
+        self._types = {name: (before.type, after.type) for name, (before, after) in kept.items() if self._may_lose(before.type, after.type)}
+        self._last_items: dict[str, list[Any]] = {name: [] for name, (before, after) in kept.items() if before.is_list and after.is_set}
+        self.is_needed = bool(self._types or self._last_items)
+        """Whether any value could be lost."""
+
+    def find(self, chunk: bytes) -> str | None:
+        """Describe the first loss in a chunk; see `stretto.services.chunks`."""
+        for name, part in _decode_chunk(chunk)[1]:
+            if name in self._types and (loss := self._loss_in(msgspec.msgpack.decode(part), *self._types[name])):
+                return f"in the container {name}, {loss}"
+            if name in self._last_items:
+                items = self._last_items[name] + msgspec.msgpack.decode(part)
+                if any(earlier >= later for earlier, later in pairwise(items)):
+                    return f"the List {name} would lose its order or its duplicates as a SortedSet"
+                self._last_items[name] = items[-1:]
+        return None
+
+    def _change(self, old: int, new: int) -> _Change:
+        if (old, new) not in self._changes:
+            self._changes[old, new] = _compare(self._old.shapes[old], self._new.shapes[new])
+        return self._changes[old, new]
+
+    def _may_lose(self, old: Type, new: Type) -> bool:
+        waiting, seen = set(product(old, new)), set()
+        while waiting:
+            seen.add(pair := waiting.pop())
+            change = self._change(*pair)
+            if change.if_present or change.if_absent:
+                return True
+            waiting |= {inner for types in change.parts.values() for inner in product(*types)} - seen
+        return False
+
+    def _loss_in(self, value: Any, old: Type, new: Type) -> str | None:
+        """If several members of a union fit the value, a loss is certain only if each of them has one."""
+        pairs = product(_fitting(value, old, self._old), _fitting(value, new, self._new))
+        losses = [next(self._losses(value, *pair), None) for pair in pairs]
+        return losses[0] if losses and all(losses) else None
+
+    def _losses(self, value: Any, old: int, new: int) -> Iterator[str]:
+        change, keys = self._change(old, new), _keys_of(value)
+        yield from (loss for key, loss in change.if_present.items() if key in keys)
+        yield from (loss for key, loss in change.if_absent.items() if key not in keys)
+        for key, types in change.parts.items():
+            for part in _values_at(value, key, self._old.shapes[old]) if all(types) else ():
+                if loss := self._loss_in(part, *types):
+                    yield loss
+
+
+def _compare(old: Shape, new: Shape) -> _Change:
+    if isinstance(old, Record) and isinstance(new, Record):
+        return _compare_records(old, new)
+    if isinstance(old, Members) and isinstance(new, Members):
+        return _Change(_shifts(old.name, old.names, new.names), {}, {})
+    if isinstance(old, Entries) and isinstance(new, Entries):
+        return _Change({}, {}, {"keys": (old.key, new.key), "values": (old.value, new.value)})
+    if isinstance(old, Items) and isinstance(new, Items) and len(new.types) in (1, len(old.types)):
+        return _Change({}, {}, {index: (each, new.types[index % len(new.types)]) for index, each in enumerate(old.types)})
+    return _Change({}, {}, {})
+
+
+def _compare_records(old: Record, new: Record) -> _Change:
+    old_names, new_names = ({key: field.name for key, field in record.fields.items()} for record in (old, new))
+    change = _Change(_shifts(old.name, old_names, new_names), {}, {})
+    for key, before in old.fields.items():
+        if (after := new.fields.get(key)) is not None:
+            change.parts[key] = before.type, after.type
+            if before.default and after.default and set(before.default).isdisjoint(after.default):
+                change.if_absent[key] = f"the omitted default {old.name}.{before.name}={before.default[0]} would become {after.default[0]}"
+        elif key not in new.tags:
+            change.if_present[key] = f"the stored field {old.name}.{before.name} would be lost"
+    return change
+
+
+def _shifts(owner: str, old: Mapping[Key, str], new: Mapping[Key, str]) -> dict[Key, str]:
+    """Describe the keys that have another name because names have moved. Renaming in place changes no meaning."""
+    return {
+        key: f"{owner}.{name} would be read as {new[key]}"
+        for key, name in old.items()
+        if new.get(key, name) != name and (name in new.values() or new[key] in old.values())
+    }
+
+
+def _fitting(value: Any, alternatives: Type, layout: Layout) -> list[int]:
+    """The alternatives that may stand for a decoded value. Models without tags differ only in their fields, so the most similar count."""
+    fitting = [index for index in alternatives if _fits(value, layout.shapes[index])]
+    if len(fitting) < 2:
+        return fitting
+    distances = {index: len(set(getattr(layout.shapes[index], "fields", ())).symmetric_difference(_keys_of(value))) for index in fitting}
+    return [index for index in fitting if distances[index] == min(distances.values())]
+
+
+def _fits(value: Any, shape: Shape) -> bool:
+    if isinstance(shape, Members):
+        return type(value) in (int, str)
+    if not isinstance(shape, Record):
+        return isinstance(value, dict if isinstance(shape, Entries) else list | tuple)
+    if not isinstance(value, list | tuple if shape.is_positional else dict):
+        return False
+    return all(tag in allowed for key, allowed in shape.tags.items() for tag in _values_at(value, key, shape))
+
+
+def _keys_of(value: Any) -> Any:
+    """The keys or indices of a composite. A scalar is its own key, as an enum member's value is."""
+    if isinstance(value, dict):
+        return value.keys()
+    return range(len(value)) if isinstance(value, list | tuple) else (value,)
+
+
+def _values_at(value: Any, key: Key, shape: Shape) -> Iterable[Any]:
+    """The parts of a value that a key of `_Change.parts` stands for."""
+    if isinstance(shape, Entries):
+        return iter(value.keys() if key == "keys" else value.values())
+    if isinstance(shape, Items) and len(shape.types) == 1:
+        return iter(value)
+    return [value[key]] if key in _keys_of(value) else []

@@ -1,0 +1,74 @@
+"""The `UserCode` of a service."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from functools import partial
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from stretto.core.user_code import LossyEdit, UserCode
+from stretto.services.edits.clock_scan import clock_warnings
+from stretto.services.edits.layout import Layout, layout_of
+from stretto.services.edits.losses import LossFinder
+from stretto.services.edits.project import Project
+from stretto.services.instance import ServiceInstance
+from stretto.services.versions import tag_of
+
+ACCEPT_EDIT = "STRETTO_ACCEPT_EDIT"
+"""The environment variable that allows a loss. It holds a fingerprint, so a forgotten one does not cover the next edit."""
+
+_decode_layout = msgspec.msgpack.Decoder(Layout).decode
+
+_fingerprints: WeakKeyDictionary[type, str] = WeakKeyDictionary()
+"""A process keeps the code that it has imported, even if the files change before it makes its next machine."""
+
+
+class ServiceCode(UserCode):
+    """`instances`: one for each `previous` class, and last that of the service's own class."""
+
+    def __init__(self, instances: Sequence[ServiceInstance]) -> None:
+        newest = instances[-1]
+        self._class: type = type(newest.service)
+        self._instances = instances
+        self._operations = frozenset(tag_of(name, method.since) for name, method in newest.methods.items() if not method.is_query)
+        self._layouts: dict[int, bytes] = {}
+        if self._class not in _fingerprints:
+            _fingerprints[self._class] = Project(self._class).fingerprint()
+        self.fingerprint = _fingerprints[self._class]
+        self.accepts_loss = os.environ.get(ACCEPT_EDIT) == self.fingerprint
+
+    def clock_warnings(self) -> tuple[str, ...]:
+        return clock_warnings(self._class)
+
+    def editable_operations(self, version: int) -> frozenset[str]:
+        return self._operations if version == self._instances[-1].versions[-1] else frozenset()
+
+    def layout(self, version: int) -> bytes:
+        if version not in self._layouts:
+            containers = next((each.containers_of(version) for each in self._instances if version in each.versions), {})
+            self._layouts[version] = msgspec.msgpack.encode(layout_of(version, containers))
+        return self._layouts[version]
+
+    def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        try:
+            stored = _decode_layout(layout)
+            if self.accepts_loss or layout == self.layout(stored.version):
+                return None
+            finder = LossFinder(stored, _decode_layout(self.layout(stored.version)))
+        except (msgspec.DecodeError, UnicodeDecodeError, IndexError, RecursionError):  # a missing or malformed layout proves no loss
+            return None
+        return partial(self._check, finder) if finder.is_needed else None
+
+    def _check(self, finder: LossFinder, chunk: bytes) -> None:
+        try:
+            loss = finder.find(chunk)
+        except (msgspec.DecodeError, UnicodeDecodeError, IndexError, TypeError, RecursionError):  # the containers' decoders judge it
+            return
+        if loss is not None:
+            raise LossyEdit(
+                f"an edit of {self._class.__name__} would lose data: {loss}. The data is intact. To keep it, undo the edit, or convert the"
+                f" data in a new `version` with `previous`. To accept the loss, start once with {ACCEPT_EDIT}={self.fingerprint}"
+            )

@@ -1,0 +1,139 @@
+"""The scan for clocks and randomness."""
+
+import warnings
+from textwrap import indent
+
+import pytest
+
+import stretto
+from stretto.services.edits import clock_scan
+from stretto.services.edits.clock_scan import clock_warnings
+from stretto.testing import local
+from support.edited_services import BOOKINGS
+
+SOURCE = """\
+import dataclasses, functools, logging, os, random, secrets, sys, time, uuid
+from datetime import date, datetime
+from time import time as seconds
+import msgspec, pydantic, stretto, edited_helpers
+
+@dataclasses.dataclass
+class Note:
+    at: float = dataclasses.field(default_factory=time.time)
+class Row(msgspec.Struct):
+    id: str = msgspec.field(default_factory=lambda: uuid.uuid4().hex)
+class Model(pydantic.BaseModel):
+    at: datetime = pydantic.Field(default_factory=datetime.now)
+
+class Lazy:
+    def __getattribute__(self, name):
+        raise SystemExit("the scan has run code of the service")
+settings = Lazy()
+
+def timed(method):
+    @functools.wraps(method)
+    def wrapper(self):
+        start = time.time()
+        result = method(self)
+        logging.info("took %f", time.time() - start)
+        return result
+    return wrapper
+
+class Base(stretto.Service):
+    def touch(self):
+        self.items.append(str(date.today()))
+
+class App(Base):
+    def __init__(self):
+        self.items = stretto.List[str]()
+    @property
+    def stamp(self):
+        return time.time_ns()
+    def __now(self):
+        return time.time()
+    def log(self, text):
+        self.items.append(text)
+    def trace(self, text):
+        print(text)
+    @stretto.query
+    def age(self) -> float:
+        return time.time()
+    @stretto.operation
+    @timed
+    def run(self) -> None:
+"""
+HELPERS = {"edited_helpers.py": "import time\ndef now(again=False):\n    return now() if again else time.time()"}
+STORES_SECONDS = BOOKINGS.replace("price + 0", "int(time.time())")
+
+
+def scan(sources, body):
+    return clock_warnings(sources.load(SOURCE + indent(body, " " * 8), HELPERS))
+
+
+@pytest.mark.parametrize(
+    ("body", "named"),
+    [
+        ("self.log(seconds())", "seconds()"),
+        ("self.log(datetime.now())", "datetime.now()"),
+        ("self.log(time.strftime('%X'))", "time.strftime()"),
+        ("self.log(random.random())", "random.random()"),
+        ("self.log(secrets.choice('ab'))", "secrets.choice()"),
+        ("self.log([os.urandom(1) for _ in 'ab'])", "os.urandom()"),
+        ("self.log(edited_helpers.now())", "time.time() at edited_helpers.py:3"),
+        ("self.log(self.stamp)", "time.time_ns()"),
+        ("self.log(self.__now())", "time.time()"),
+        ("self.log(Note())", "the default_factory of Note.at"),
+        ("self.log(Row())", "uuid.uuid4()"),
+        ("self.log(Model())", "the default_factory of Model.at"),
+        ("from uuid import uuid4\nself.log(uuid4())", "uuid4()"),
+        ("now = seconds()\nlater = now + 1\nprint(now)\nself.log(later)", "seconds()"),
+        ("if seconds() > settings.deadline:\n    raise ValueError", "seconds()"),
+        ("unused = self.items.append(seconds())", "seconds()"),
+        ("unused = self.touch()", "date.today()"),
+        ("super().touch()", "date.today()"),
+    ],
+)
+def test_a_clock_that_affects_the_state_is_named(sources, body, named):
+    [warning] = scan(sources, body)
+    assert warning.startswith(f"App.run: {named}")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.log(self.now_ns + self.random.random() + random.Random(1).random())",
+        "logging.getLogger().critical('at %s', time.time())",
+        "sys.stderr.write(f'{datetime.now()}')",
+        "start: float = seconds()\nself.log('x')\nif seconds() - start > 1:\n    print('slow')",
+        "print(edited_helpers.now(), self.stamp, Row())",
+        "self.trace(time.time())",
+        "self.log(time.strftime('%X', time.gmtime(0)))",
+        "self.log([Note(1.0), Row(id='a'), Model(**settings.fields)])",
+        "seconds = int\nself.log(seconds())",
+    ],
+)
+def test_deterministic_and_only_logged_values_are_ignored(sources, body):
+    assert scan(sources, body) == ()
+
+
+@pytest.mark.parametrize("start", [local, lambda service: stretto.connect(service).close()])
+def test_the_warning_is_logged_once_and_raises_nothing(sources, caplog, start):
+    service = sources.load(STORES_SECONDS)
+    with warnings.catch_warnings(action="error"):
+        start(service)
+        start(service)
+    [message] = caplog.messages
+    assert message.startswith("App.charge: time.time() at edited_app.py:14 ")
+
+
+def test_a_failure_of_the_scan_is_ignored(sources, monkeypatch):
+    monkeypatch.setattr(clock_scan, "Project", None)
+    service = local(sources.load(STORES_SECONDS))
+    service.charge(1, 100)
+    assert service.total(1) > 100
+
+
+def test_a_service_without_its_source_file_has_no_warning(sources):
+    service = sources.load_from(root := sources.write(STORES_SECONDS))
+    (root / "edited_app.py").unlink()
+    assert clock_warnings(service) == ()
