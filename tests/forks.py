@@ -41,7 +41,7 @@ from stretto.cli.main import run
 from stretto.lab.support import netns
 from stretto.runtime.host import node_metrics
 from stretto.runtime.net import ports
-from stretto.runtime.system.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile, detach
 
 STRETTO = (sys.executable, "-m", "stretto")
 
@@ -115,12 +115,8 @@ def start(pid_file: PidFile, command: Sequence[str], log: IO[bytes]) -> subproce
     with netns.entered(host) if is_elsewhere else nullcontext():
         process = forked(words[3:], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     pid_file.write(process.pid)
-    _outliving[:] = [*(previous for previous in _outliving if previous.poll() is None), process]
+    detach(process)
     return process
-
-
-_outliving: list[subprocess.Popen[bytes]] = []
-"""As in `PidFile`."""
 
 
 def _forget_logs() -> None:

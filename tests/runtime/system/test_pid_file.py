@@ -108,3 +108,16 @@ def test_a_file_of_the_first_release_names_its_process_and_a_copy_does_not(tmp_p
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.mark.processes
+def test_exited_process_causes_no_resource_warning_when_its_parent_ends(tmp_path: Path) -> None:
+    program = """
+import pathlib, sys
+from stretto.runtime.system.pid_file import PidFile
+pid_file = PidFile(pathlib.Path("a.pid"))
+pid_file.start(["true"], sys.stdout)
+assert pid_file.wait(60)
+"""
+    done = subprocess.run([sys.executable, "-X", "dev", "-c", program], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

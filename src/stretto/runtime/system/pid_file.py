@@ -8,6 +8,7 @@ A directory may be copied while its processes run. The file therefore also holds
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import os
 import select
@@ -24,6 +25,18 @@ _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 
 _outliving: list[subprocess.Popen[bytes]] = []
 """Processes that may outlive this one. Keeping them here prevents the ResourceWarning of Popen."""
+
+
+@atexit.register
+def _reap() -> None:
+    """Collect the processes that have exited. Popen takes them for running until then, and would warn when the interpreter ends."""
+    _outliving[:] = [process for process in _outliving if process.poll() is None]
+
+
+def detach(process: subprocess.Popen[bytes]) -> None:
+    """Let a child run without anybody waiting for it."""
+    _reap()
+    _outliving.append(process)
 
 
 class PidFile:
@@ -49,7 +62,7 @@ class PidFile:
             stderr=log,
             start_new_session=True,  # Ctrl-C in this terminal does not reach it
         )
-        _outliving[:] = [*(previous for previous in _outliving if previous.poll() is None), process]
+        detach(process)
         assert process.stdin is not None
         with process.stdin as gate:
             self.write(process.pid)
