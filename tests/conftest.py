@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 pytest.register_assert_rewrite("support")
 
-# How long an example takes says nothing on a machine that others use too.
-settings.register_profile("stretto", deadline=None, print_blob=True)
+# How long an example takes says nothing on a machine that others use too. CI draws the same examples in every run.
+settings.register_profile("stretto", deadline=None, print_blob=True, derandomize=os.environ.get("CI") == "true")
 settings.load_profile("stretto")
 
 # Tests start many processes. Some environments, containers above all, forbid Python to keep bytecode: each process would then compile the
@@ -133,6 +133,8 @@ def pytest_sessionstart() -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before the fixtures, which start clusters
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if any(mark.args or "reruns" in mark.kwargs for mark in item.iter_markers("flaky")):
+        pytest.fail("a flaky test gets one retry, since more would hide a frequent fault: remove `reruns` from its mark")
     forks.use_forks(pytest.MonkeyPatch(), item.get_closest_marker("own_python") is None)
 
 

@@ -64,7 +64,7 @@ async def until(owner: Owner, frames: int, sender: Streams, endpoint: int, withi
     return monotonic() - began
 
 
-@pytest.mark.flaky(reason="it asserts a real duration", reruns=4)
+@pytest.mark.flaky(reason="it asserts a real duration")
 def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -75,9 +75,9 @@ def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> N
         await until(owner, 3, sender, endpoint, 60)
         network.cut("test", [f'oifname "{replica_port(1)}"'])
         send(sender, endpoint)
-        await asyncio.sleep(1.6)  # TCP by itself tries after 0.2, 0.6, 1.4 and 3 s
+        await asyncio.sleep(3.6)  # TCP by itself tries after 0.2, 0.6, 1.4, 3 and 6.2 s
         network.heal("test")
-        assert await until(owner, owner.frames + 1, sender, endpoint, 60) < 1
+        assert await until(owner, owner.frames + 1, sender, endpoint, 60) < 2
         sender.close()
         receiver.close()
         await asyncio.sleep(0)

@@ -47,7 +47,7 @@ def views_known(cluster: LocalCluster) -> list[int]:
         *[("adaptive", "compute"), ("speculative", "wait"), ("multipaxos", "compute")],
     ),
 )
-@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=2)
+@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too")
 def test_a_long_operation_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, protocol: str, method: str) -> None:
     cluster = cluster_of(tmp_path, protocol, "memory", TIMEOUTS)
     clusters.append(cluster)
@@ -92,11 +92,11 @@ def slower(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.thorough
-@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=4)
+@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too")
 def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, slower: Path) -> None:
     """Every sync takes longer than a leader may be silent."""
-    slower.write_text("0.3")
-    timeouts = msgspec.structs.replace(TIMEOUTS, leader_timeout_ms=200, view_change_timeout_ms=200)
+    slower.write_text("0.6")
+    timeouts = msgspec.structs.replace(TIMEOUTS, leader_timeout_ms=400, view_change_timeout_ms=400)
     cluster = cluster_of(tmp_path / "cluster", "adaptive", "disk", timeouts)
     clusters.append(cluster)
     cluster.start()
