@@ -67,7 +67,7 @@ def test_a_worker_that_is_cancelled_right_after_its_block_has_finished_the_job()
 
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(work())
-    assert cluster.calls == ["take_job", "finish_job"]
+    assert cluster.calls[:2] == ["take_job", "finish_job"]
 
 
 @pytest.mark.parametrize("is_cancelled_again", [False, True])

@@ -8,7 +8,15 @@ import os
 import sys
 from _thread import start_new_thread
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
-from contextlib import AsyncContextDecorator, ContextDecorator, _GeneratorContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import (
+    AsyncContextDecorator,
+    ContextDecorator,
+    _AsyncGeneratorContextManager,
+    _GeneratorContextManager,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from functools import cache, wraps
 from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction, unwrap
 from math import inf
@@ -17,6 +25,8 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from stretto.batteries.lease_calls import RETRY_S, AsyncGrant, Grant
 from stretto.batteries.waiting import Expiry
+from stretto.client.async_cluster import AsyncCluster
+from stretto.client.cleanups import start_cleanup
 from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
@@ -28,9 +38,6 @@ logger = logging.getLogger("stretto.client")
 
 _RENEWALS = 3
 """The number of renewals within the time for which a holder counts on its lease."""
-
-_returning: set[asyncio.Future[None]] = set()
-"""Tasks that await the reply to a cancelled call, in order to release the lease that it grants."""
 
 
 def milliseconds(seconds: float) -> float:
@@ -141,6 +148,10 @@ async def renewing_async(grant: AsyncGrant, renew: Callable[[], Awaitable[bool]]
 class Block(_GeneratorContextManager[T]):
     """A generator-based context manager. As a decorator it refuses coroutines and generators, whose bodies would run after the block."""
 
+    def __enter__(self) -> T:
+        _enter_once(self)
+        return super().__enter__()
+
     def __call__(self, function: F) -> F:
         """Decorate a function, so that each call runs in such a block."""
         name, inner = self.func.__name__, unwrap(function)
@@ -176,14 +187,38 @@ def block(generator: Callable[P, Iterator[T]]) -> Callable[P, Block[T]]:
     return begin
 
 
-async def unless_cancelled(asking: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[Any]]) -> T:
+class AsyncBlock(_AsyncGeneratorContextManager[T]):
+    """An asynchronous generator-based context manager that explains a second entry."""
+
+    async def __aenter__(self) -> T:
+        _enter_once(self)
+        return await super().__aenter__()
+
+
+def async_block(generator: Callable[P, AsyncIterator[T]]) -> Callable[P, AsyncBlock[T]]:
+    """`asynccontextmanager`, for an `AsyncBlock`."""
+
+    @wraps(generator)
+    def begin(*arguments: P.args, **named: P.kwargs) -> AsyncBlock[T]:
+        return AsyncBlock(generator, arguments, named)  # type: ignore[arg-type]
+
+    return begin
+
+
+def _enter_once(manager: Any) -> None:
+    if hasattr(manager, "_was_entered"):
+        name = manager.gen.__name__
+        raise RuntimeError(f"the result of {name}(...) can be entered only once; call {name} again for each block")
+    manager._was_entered = True
+
+
+async def unless_cancelled(cluster: AsyncCluster, asking: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[Any]]) -> T:
     """Await a call and return its result. If the caller is cancelled first, `give_back` gets the result when it arrives."""
     reply = asyncio.ensure_future(asking)
     try:
         return await asyncio.shield(reply)
     except asyncio.CancelledError:
-        _returning.add(task := asyncio.ensure_future(_return(reply, give_back)))
-        task.add_done_callback(_returning.discard)
+        start_cleanup(cluster, _return(reply, give_back))
         raise
 
 

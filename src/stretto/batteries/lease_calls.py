@@ -16,10 +16,11 @@ from time import clock_gettime, monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
+from stretto.client.cleanups import cleaning_up, start_cleanup
 from stretto.client.cluster import CallsInLife, Cluster
 from stretto.client.threads import try_in_thread
 from stretto.client.timeouts import BOOT_CLOCK
-from stretto.core.errors import ClusterClosed, ClusterReset, OutcomeUnknown
+from stretto.core.errors import ClusterClosed, ClusterReset, OutcomeUnknown, StrettoError
 from stretto.core.leases import reliable_s
 
 C = TypeVar("C", Cluster, AsyncCluster)
@@ -36,8 +37,8 @@ _HEDGE_SHARE, _MIN_HEDGE_S, _MAX_HEDGE_S = 0.1, 0.25, 2.0
 _MIN_TIMEOUT_S, _MAX_TIMEOUT_S = 2.0, 30.0
 """A renewal waits for the rest of the lease, within these bounds. Later ones, and the other calls, have the client's timeout."""
 
-_tasks: set[asyncio.Task[_Outcome]] = set()
-"""The running attempts. Those of a cancelled caller go on."""
+_tasks: dict[asyncio.Task[_Outcome], AsyncGrant] = {}
+"""The running attempts of hedged calls, with their grants. Those of a cancelled caller go on."""
 
 
 def now() -> float:
@@ -212,7 +213,19 @@ class AsyncGrant(_Grant[AsyncCluster]):
         return self._on_renewal(await self._call(self._renewal, persists=True))
 
     async def end(self, *call: Any, persists: bool = True) -> bool:
-        return self._has_ended_it(await self._call(call, persists))
+        """See `Grant.end`. A cancellation withdraws a call that is not sent yet, so another task then repeats it."""
+        with cleaning_up(self._cluster):
+            try:
+                return self._has_ended_it(await self._call(call, persists))
+            except asyncio.CancelledError:
+                start_cleanup(self._cluster, self._end_again(call))
+                raise
+
+    async def _end_again(self, call: Call) -> None:
+        if earlier := [task for task, grant in _tasks.copy().items() if grant is self]:  # a late renewal would postpone a returned job
+            await asyncio.wait(earlier, timeout=_MIN_HEDGE_S)
+        with suppress(StrettoError):  # then the lease ends by itself
+            await self._call(call, persists=False)
 
     async def _call(self, call: Call, persists: bool) -> _Reply:
         attempts, running = self._attempts(call, persists), set[asyncio.Task[_Outcome]]()
@@ -223,8 +236,8 @@ class AsyncGrant(_Grant[AsyncCluster]):
                 outcome = await _next_outcome(running, attempts.wait_s())
             elif hedges:
                 running.add(task := asyncio.create_task(self._attempt(call)))
-                _tasks.add(task)
-                task.add_done_callback(_tasks.discard)
+                _tasks[task] = self
+                task.add_done_callback(_tasks.pop)
             else:
                 outcome = await self._attempt(call)
             if outcome and (reply := attempts.on_outcome(*outcome)):

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
+from stretto.batteries.keepalive import async_block, block, logger, milliseconds, renewing, renewing_async, unless_cancelled
 from stretto.batteries.lease_calls import AsyncGrant, Grant, now, origin_of, origin_of_async
 from stretto.batteries.sweeping import EVERY, sweep, sweep_during_alarms
 from stretto.batteries.waiting import AsyncWait, Wait, changes_of
@@ -64,6 +64,9 @@ _last_release: ContextVar[tuple[str, float]] = ContextVar("last_release", defaul
 """The lock that this thread or task has released last, and when."""
 _last_yield: ContextVar[float] = ContextVar("last_yield", default=-inf)
 """The start of its `_YIELD_INTERVAL_S`."""
+_held: ContextVar[tuple[tuple[int, HeldLock], ...]] = ContextVar("held", default=())
+"""The latest locks that it has taken, each after its cluster's tag. A task inherits those of its parent."""
+_MAX_REMEMBERED = 16
 
 
 class BadLease(ApplicationError):
@@ -286,6 +289,19 @@ def _wait_for(kind: type[W], name: str, timeout: float | None, permits: int) -> 
         _last_yield.set(now())
 
 
+def _remember(lock: HeldLock, grant: Grant | AsyncGrant) -> None:
+    earlier = [(tag, other) for tag, other in _held.get() if other.is_held]
+    _held.set((*earlier, (grant.origin.cluster_tag, lock))[-_MAX_REMEMBERED:])
+
+
+def _warn_if_nested(cluster_tag: int, name: str) -> None:
+    """Log once if the caller waits for a lock that it holds. That is no error, since a task may rightly wait for its parent's lock."""
+    others = tuple((tag, lock) for tag, lock in _held.get() if not (tag == cluster_tag and lock.name == name and lock.is_held))
+    if others != _held.get():
+        logger.warning("waiting for the lock %r inside a block that holds it; locks are not reentrant, so take it only once", name)
+        _held.set(others)
+
+
 def _not_locked(name: str, timeout: float | None) -> NotLocked:
     return NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
 
@@ -295,6 +311,8 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, per
         while (granted := wait.attempt(cluster, partial(_try, cluster, name, ttl, permits, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)
+            _warn_if_nested(cluster.life, name)
+        _remember(*granted)
         return granted
 
 
@@ -330,14 +348,14 @@ async def _try_async(cluster: AsyncCluster, name: str, ttl: float, permits: int,
             lock, grant = granted
             await grant.end(Locks.release_lock, name, lock.token)
 
-    granted, retry_s = await unless_cancelled(ask(), lambda reply: release(reply[0]))
+    granted, retry_s = await unless_cancelled(cluster, ask(), lambda reply: release(reply[0]))
     if granted is not None and not granted[0].is_held:
         await release(granted)
         return None, _AGAIN_S
     return granted, retry_s
 
 
-@asynccontextmanager
+@async_block
 async def hold_async(
     cluster: AsyncCluster,
     name: str,
@@ -381,6 +399,8 @@ async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: 
         while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, permits, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)
+            _warn_if_nested(cluster.life, name)
+        _remember(*granted)
         return granted
 
 

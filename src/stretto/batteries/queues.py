@@ -12,7 +12,7 @@ A job that was tried too often goes to the queue "mail/dead".
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing, suppress
 from enum import Enum
 from functools import partial
 from time import monotonic
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 import msgspec
 
-from stretto.batteries.keepalive import block, milliseconds, renewing, renewing_async, unless_cancelled
+from stretto.batteries.keepalive import async_block, block, milliseconds, renewing, renewing_async, unless_cancelled
 from stretto.batteries.lease_calls import AsyncGrant, Call, Grant, now, origin_of, origin_of_async
 from stretto.batteries.waiting import AsyncWait, Expiry, Wait
 from stretto.client.async_cluster import AsyncCluster
@@ -254,7 +254,7 @@ def take(
         raise _lost(job)
 
 
-@asynccontextmanager
+@async_block
 async def take_async(
     cluster: AsyncCluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
 ) -> AsyncIterator[Job]:
@@ -311,7 +311,7 @@ async def _take_async(cluster: AsyncCluster, queue: str, lease: float) -> tuple[
             job, grant = taken
             await grant.end(*_return_call(job, 0))
 
-    return _with_pause(await unless_cancelled(ask(), give_back))
+    return _with_pause(await unless_cancelled(cluster, ask(), give_back))
 
 
 if not TYPE_CHECKING:  # keeps the previous names of the limits working
