@@ -228,14 +228,19 @@ def test_passwords_and_roles(config, tmp_path):
         assert gateway.call("add_to_counter", {"name": "roles"}, {"Authorization": "Bearer secret"}) == (200, {"result": 1})
 
 
-@pytest.mark.thorough
-def test_tls_with_a_rotated_password(config, tmp_path, monkeypatch):
+@pytest.fixture
+def tls_options(tmp_path):
     if shutil.which("openssl") is None:
         pytest.skip("openssl is not installed")
     request = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=gateway -addext subjectAltName=IP:127.0.0.1 -keyout key -out certificate"
     subprocess.run(request.split(), cwd=tmp_path, check=True, capture_output=True)
+    return [f"--{name}={tmp_path / name}" for name in ("certificate", "key")]
+
+
+@pytest.mark.thorough
+def test_tls_with_a_rotated_password(config, tmp_path, monkeypatch, tls_options):
     (tmp_path / "password-file").write_text("old")
-    with running_gateway(config, tmp_path, *(f"--{name}={tmp_path / name}" for name in ("certificate", "key", "password-file"))) as gateway:
+    with running_gateway(config, tmp_path, *tls_options, f"--password-file={tmp_path}/password-file") as gateway:
         url = gateway.url.replace("https://", "https://:old@")
         with stretto.connect(url) as cluster, pytest.raises(stretto.ConfigurationError, match="SSL_CERT_FILE"):
             cluster.call(Desk.echo)
@@ -275,6 +280,7 @@ def test_async_call_does_not_overtake_a_subscription(gateway):
 
 PRELUDES = {
     "gevent": "import gevent.monkey; gevent.monkey.patch_all()",
+    "eventlet": "import warnings; warnings.simplefilter('ignore'); import eventlet; eventlet.monkey_patch()",
     "no Linux or aiohttp": """
 import os, select, socket, sys, time
 del select.epoll, time.CLOCK_BOOTTIME, os.eventfd, os.sched_getaffinity, socket.TCP_KEEPIDLE
@@ -318,6 +324,15 @@ print(cluster.call(Counters.add_to_counter, name))
 def test_locks_and_queues_in_a_preforking_program(gateway, start_python, name):
     program = start_python("-Wignore::DeprecationWarning", "-c", PRELUDES[name] + PREFORK_PROGRAM, gateway.url, name)
     assert program.communicate(timeout=120) == ("14\n", "")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", ["gevent", "eventlet"])
+def test_green_threads_wait_over_tls(config, tmp_path, monkeypatch, tls_options, start_python, name):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "certificate"))
+    with running_gateway(config, tmp_path, *tls_options) as gateway:
+        program = start_python("-Wignore::DeprecationWarning", "-c", PRELUDES[name] + PREFORK_PROGRAM, gateway.url, f"{name} with TLS")
+        assert program.communicate(timeout=120) == ("14\n", "")
 
 
 @pytest.mark.thorough

@@ -6,6 +6,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse
 from time import monotonic
@@ -71,9 +72,15 @@ class Channel:
         return False
 
     def interrupt(self) -> None:
-        """Make the thread that uses this channel fail."""
+        """Make the thread that uses this channel fail.
+
+        The `shutdown` of a TLS socket would let that thread go on in plain text, so this calls that of its deepest base class. gevent
+        and eventlet each replace the classes, and a plain socket of eventlet has the method only as an object.
+        """
+        methods = [vars(base)["shutdown"] for base in type(self.socket).__mro__ if "shutdown" in vars(base)]
+        shutdown = partial(methods[-1], self.socket) if methods else self.socket.shutdown
         with suppress(OSError):
-            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)  # `SSLSocket.shutdown` would let that thread go on in plain text
+            shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         if self._response is not None:
