@@ -18,6 +18,7 @@ from stretto.client.calls import ServiceLoader, with_codec
 from stretto.client.cluster import Cluster
 from stretto.client.embedded.cluster import EmbeddedCluster
 from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
+from stretto.client.misuse import refuse_green_threads
 from stretto.core.cluster_url import CLUSTER_VARIABLE, is_gateway_url, is_url, parse_url
 from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
 from stretto.core.errors import ConfigurationError
@@ -44,7 +45,7 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     With a URL, the first call fetches the configuration, and raises ConfigurationError if a seed belongs to another cluster.
 
     A URL such as `https://USER:PASSWORD@HOST:PORT`, or `http://`, names a `stretto gateway`. That needs only one TCP port, and works under
-    gevent and off Linux.
+    gevent or eventlet, and off Linux.
 
     For tests, `config` may be a service class, which starts an empty cluster in this process, or a `stretto.testing.EmbeddedCluster`.
     """
@@ -56,6 +57,7 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
         return with_codec(cluster, embedded.replica.inspector.codec)
     if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         return Cluster.over(gateway)
+    refuse_green_threads()
     if isinstance(config, str) and is_url(config):
         from stretto.client.seeded import SeededConnection
 
@@ -79,6 +81,7 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
         from stretto.client.http.asynchronous import AsyncHttpConnection
 
         return AsyncCluster.over(partial(AsyncHttpConnection, gateway))
+    refuse_green_threads(needs_thread=False)
     if isinstance(config, str) and is_url(config):
         from stretto.client.async_seeded import AsyncSeededConnection
 

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from stretto.client.misuse import StateGuard, Unpicklable
 from stretto.core.errors import ApplicationError, ClusterReset, OperationFailed, OutcomeUnknown
 from stretto.core.state_machine import FAILURE
 from stretto.services.service import Service, ServiceCodec
@@ -50,6 +51,7 @@ class Calls:
     """
 
     def __init__(self, load_service: ServiceLoader) -> None:
+        self._unpicklable = Unpicklable()
         self._load_service = load_service
         self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
         self._services: dict[type, list[type[Service]]] = {}  # by `Method.call_type`, the classes that may declare its errors
@@ -117,18 +119,21 @@ def described_as(function: Any, call: Callable[..., Any]) -> Callable[..., Any]:
     return update_wrapper(call, MethodType(function, Service), updated=()) if callable(function) else call
 
 
-class ServiceProxy:
-    """An object with the methods of a service; each method is a call."""
+class ServiceProxy(StateGuard):
+    """An object with the methods and class constants of a service; each method is a call."""
 
     def __init__(self, call: Callable[..., Any], service: type) -> None:
-        self._call = call
-        self._service = service
+        vars(self).update(_call=call, _service=service)  # faster than `__setattr__`
 
-    def __getattr__(self, name: str) -> Callable[..., Any]:
+    def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # Python asks for these; `copy` does so before the object has a service
             raise AttributeError(name)
-        function = getattr(self._service, name)
-        method = vars(self)[name] = described_as(function, partial(self._call, function))  # cached: later lookups bypass `__getattr__`
+        member = getattr(self._service, name)
+        if not callable(member) or isinstance(member, type):
+            if self._is_state(name):
+                self._log_once(f"a proxy cannot read {self._service.__name__}.{name}, which only the replicas have; call a @query")
+            return member
+        method = vars(self)[name] = described_as(member, partial(self._call, member))  # cached: later lookups bypass `__getattr__`
         return method
 
     def __dir__(self) -> list[str]:
@@ -146,4 +151,4 @@ class AsyncService(ServiceProxy):
     """
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        return super().__getattr__(name)
+        return super().__getattr__(name)  # type: ignore[no-any-return]

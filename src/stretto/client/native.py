@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 
 from stretto.client.connection import CLOSED, Connection, aborted_error, closed_error
 from stretto.client.event_client import EventClient, EventFeed, WakeupFeed, source_of
+from stretto.client.misuse import refuse_green_threads
 from stretto.client.network_thread import NetworkThread
 from stretto.client.subscription import Event, Feed, Interest, Subscription
 from stretto.client.waiter import StartedCall
@@ -196,6 +197,7 @@ class NativeConnection(Connection):
 
     def reopen(self) -> NativeConnection:
         self._check_open()
+        refuse_green_threads()  # a server may patch its workers after the fork
         return NativeConnection(self._client.state())
 
     def release(self) -> None:

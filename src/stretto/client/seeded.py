@@ -11,6 +11,7 @@ from threading import current_thread
 from typing import Any, TypeVar
 
 from stretto.client.connection import CLOSED, Connection, closed_error
+from stretto.client.misuse import refuse_green_threads
 from stretto.client.native import NativeConnection, cannot_wait_error, fail_future
 from stretto.client.seed_thread import SeedThread, UrlOptions, time_left
 from stretto.client.subscription import Event, Interest, Subscription
@@ -103,6 +104,7 @@ class SeededConnection(Connection):
 
     def reopen(self) -> Connection:  # type: ignore[override]
         self._check_open()
+        refuse_green_threads()
         return SeededConnection(self._options) if (native := self._seeds.result) is None else native.reopen()
 
     def release(self) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from stretto.client.calls import described_as
 from stretto.client.embedded.cluster import clock_step_ns
+from stretto.client.misuse import StateGuard
 from stretto.core.errors import OperationFailed
 from stretto.services.determinism import DeterminismCheck
 from stretto.services.inspection import CallInspector
@@ -18,7 +19,7 @@ _START_NS = 1_000_000_000
 _CALL_NS = 1_000_000
 
 
-class Local:
+class Local(StateGuard):
     """A service without a cluster, in this process; made by `local`.
 
     Its methods are the operations and queries of the service. (If one of these is called `advance`, `Local.advance(service, seconds)` moves
@@ -26,6 +27,7 @@ class Local:
     """
 
     def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = False) -> None:
+        self._service = service_class
         self._machine = newest(service_class)
         self._machine.on_mistake = self._keep_mistake
         self._inspector = CallInspector(self._machine)

@@ -1,0 +1,80 @@
+"""Explains uses of a client that cannot work."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import logging
+import select
+import sys
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any, Self
+
+from stretto.core.errors import ConfigurationError
+
+logger = logging.getLogger("stretto.client")
+
+
+def refuse_green_threads(*, needs_thread: bool = True) -> None:
+    """Raise ConfigurationError if monkey patches have taken what a native connection needs: epoll, and a real thread to wait in it."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is None and eventlet is None:
+        return
+    lacks_epoll = not hasattr(select, "epoll")
+    if needs_thread:
+        fails = lacks_epoll or (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread"))
+    else:  # in the program's own event loop, only this import needs epoll
+        fails = lacks_epoll and "stretto.runtime.system.loop" not in sys.modules
+    if fails:
+        raise ConfigurationError(
+            "a native connection does not work under the monkey patches of gevent or eventlet; use the HTTP gateway:"
+            " run `stretto gateway`, and connect to its URL, http://HOST:PORT"
+        )
+
+
+class Unpicklable:
+    """As a client's first attribute, explains why that cannot be pickled. A `__reduce__` of the client would refuse copies too."""
+
+    def __reduce__(self) -> str:
+        raise TypeError("a cluster or its proxy cannot be pickled; call stretto.connect in the other process, or when a module is imported")
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
+
+class StateGuard:
+    """The base of an object that stands in for a service, but lacks its state. It logs each kind of misuse once per attribute.
+
+    An exception, or a Python warning under `-W error`, would break `hasattr` and `mock.patch.object`.
+    """
+
+    _service: type = object
+    _logged: frozenset[str] = frozenset()
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if not name.startswith("_") and self._is_state(name):
+            self._log_once(f"assigning {self._service.__name__}.{name} changes only this proxy, not the service; call an @operation")
+        super().__setattr__(name, value)
+
+    def _is_state(self, name: str) -> bool:
+        """Whether the attribute belongs to the service's instance: a property, or something that it assigns, such as a container."""
+        member = getattr(self._service, name, None)
+        return not callable(member) and (hasattr(type(member), "__get__") or name in _assigned_by(self._service))
+
+    def _log_once(self, text: str) -> None:
+        if text not in self._logged:
+            self._logged |= {text}
+            logger.warning(text, stacklevel=3)
+
+
+@lru_cache
+def _assigned_by(service: type) -> set[str]:
+    """The attributes that any method assigns to `self`. A client must not run the service's `__init__` to find out."""
+    methods = [member for base in service.__mro__ for member in vars(base).values() if inspect.isfunction(member)]
+    return {
+        store.argval
+        for method in methods
+        for load, store in pairwise(dis.get_instructions(method))
+        if store.opname == "STORE_ATTR" and load.argrepr.rpartition(" ")[2] == "self"  # one instruction may load "value, self"
+    }
