@@ -89,6 +89,12 @@ class ServiceMachine:
         self._mutable_attributes = set(self._instances[-1].mutable_attributes)
         self._constants = [ConstantWatch(instance.service) for instance in self._instances]
         self.on_mistake: Callable[[BaseException, str], None] = MistakeLog()
+        self.running_call: Any = None
+        """The decoded call that runs now, if any; its class has the method's name. The watchdog's thread samples it."""
+        self.method_stats: dict[str, dict[str, float]] = {
+            name: {"seconds": 0, "slow_calls": 0, "exceptions": 0} for instance in self._instances for name in instance.methods
+        }
+        """This process's counters, by method. The machine counts the unexpected exceptions, and the watchdog the rest."""
         self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
         self.code_version = code_version(service_class)
@@ -203,10 +209,13 @@ class ServiceMachine:
         context.random = None
         journal = self._journal
         try:
+            self.running_call = call
             result = self._run[type(call)](self.service, call)
         except BaseException as error:
             failure = self._failed(error, self._codes.get(type(call))) if self._abort(error) else None
             return (failure, None) if failure else self._execute_deep(operation, time_ns, entropy)
+        finally:
+            self.running_call = None
         if not journal:
             return result, None
         steps = journal[::-1]
@@ -217,7 +226,10 @@ class ServiceMachine:
         self, operations: Sequence[bytes], time_ns: int, entropy: int, results: list[bytes], undos: list[Undo], shorten: Shorten
     ) -> None:
         """See BatchMachine."""
-        self._variables.run(self._execute_all, operations, time_ns, entropy, results, undos, shorten)
+        try:
+            self._variables.run(self._execute_all, operations, time_ns, entropy, results, undos, shorten)
+        finally:
+            self.running_call = None
 
     def _execute_all(
         self, operations: Sequence[bytes], time_ns: int, entropy: int, results: list[bytes], undos: list[Undo], shorten: Shorten
@@ -229,7 +241,7 @@ class ServiceMachine:
             context.entropy = entropy
             context.random = None
             try:
-                call = decode(encoded)
+                call = self.running_call = decode(encoded)
             except Exception:
                 result = self._journaled(*self._execute(encoded, time_ns, entropy))
             else:
@@ -280,6 +292,8 @@ class ServiceMachine:
             result = failure_of(error, (), location)
             if context.time_ns is not None or not context.asked_for_more:  # else the query goes through the log, and succeeds there
                 self.on_mistake(error, location)
+                if self.running_call is not None:  # else it is an upgrade
+                    self.method_stats[type(self.running_call).__name__]["exceptions"] += 1
         except RecursionError:
             return None
         return result
