@@ -15,6 +15,7 @@ import pytest
 import stretto
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.ports import free_ports
+from stretto.testing import local
 from waiting import wait_for
 
 ROOT = Path(__file__).parent.parent
@@ -132,6 +133,32 @@ def test_how_to(reader, name):
     text = page(f"how-to/{name}")
     assert "```console" in text
     reader.follow(text)
+
+
+def service_of(name, service):
+    """The service of this name on a how-to page, without a cluster."""
+    names = {"__name__": __name__}
+    exec(next(code for _, code in blocks(page(f"how-to/{name}")) if f"class {service}(" in code), names)
+    return local(names[service])
+
+
+def test_request_ids_are_deleted_after_a_day():
+    stock = service_of("handle-errors", "Stock")
+    for order_id in "abc":
+        stock.reserve(order_id, 1)
+        stock.advance(13 * 3_600)
+    assert (stock.reserve("b", 1), stock.reserve("a", 1)) == (3, 1)
+
+
+def test_recurring_job_is_queued_once_however_often_it_is_scheduled():
+    schedules = service_of("queues", "Schedules")
+    for pause_s in (60, 600):
+        for _ in range(3):
+            schedules.schedule("report", 60_000)
+        assert isinstance(schedules.take_job("report", 1_000), int)
+        schedules.advance(pause_s)
+        assert schedules.finish_job(schedules.take_job("report", 1_000).number, 1)
+        assert isinstance(schedules.take_job("report", 1_000), int)
 
 
 @pytest.mark.thorough
