@@ -54,6 +54,7 @@ class MultiPaxosReplica(PeerReplica):
                 self.forwarding,
                 LogEvents(committed=self.on_committed),
                 passive_followers=True,
+                sends_early=True,
             )
         )
         self.pipeline = self.add(PreparePipeline(self.shared, self.leader_log)) if batched else None
