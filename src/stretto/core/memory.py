@@ -18,6 +18,7 @@ class MemoryBudget:
 
     retention_bytes: int = UNLIMITED
     """The limit on data that is kept for others. Large results may take all of it; events, a request queue and a send queue, half each.
+    Relayed queries may take an eighth.
 
     Such data lowers the free memory, and with it the next budget."""
 

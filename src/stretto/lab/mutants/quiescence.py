@@ -20,8 +20,8 @@ MUTANTS = (
         "rest-counts-as-silence",
         "A follower that wakes gives its leader the whole timeout",
         "stretto.replication.views.failure_detector",
-        "now_ns = self._leader_heard_ns = self.port.now_ns",
-        "now_ns = self.port.now_ns",
+        "self._leader_heard_ns = now_ns + self._clock.distances.farthest_ns",
+        "pass",
         scenario("test_quiescence.py::test_followers_whose_wake_is_lost_repeat_it_and_change_no_view"),
     ),
     Mutant(
