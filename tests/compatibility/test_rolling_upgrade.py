@@ -1,22 +1,24 @@
-"""The rolling upgrade of docs/upgrading.md, with real processes of release 0.2 and of this one, while clients of 0.2 call."""
+"""The rolling upgrade of docs/upgrading.md, with real processes of an old release and of this one, while old clients call."""
 
 import json
 import shutil
 import socket
-import subprocess
-import sys
 import time
+from contextlib import closing
 
 import pytest
-from former import ROOT, running, source_of
+from former import RELEASES, ROOT, compiled, source_of
+from mixed_cluster import MixedCluster
 from msgspec.structs import replace
 
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import Limits, Timeouts
 from stretto.replication.rsm.config_entries import FENCE
 from stretto.runtime.admin.health import is_whole, warned
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.local.cluster import loopback_config
+from stretto.security.keys import new_keyring, write_keys
 from waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes, pytest.mark.own_python]
@@ -38,42 +40,18 @@ with stretto.connect("cluster.toml") as native, stretto.connect(sys.argv[1], req
 """
 
 
-class Cluster:
-    """Three replicas, and further processes by name. Each runs the source tree that it is given as `release`."""
+class Cluster(MixedCluster):
+    """Three replicas with keys on the loopback interface, and addresses for an observer and a gateway."""
 
     def __init__(self, directory, durability):
-        self.directory, self.processes = directory, {}
         config = loopback_config(5, "adaptive", "stretto.apps.kv:KeyValueStore")
         self.observer, self.gateway = (f"{host}:{port}" for host, port in config.places[3:])
         limits = Limits(checkpoint_operations=CHECKPOINT_OPERATIONS, max_transfer_bytes=1_024)
         timeouts = Timeouts(request_timeout_ms=60_000)
-        self.config = replace(config, replicas=config.replicas[:3], durability=durability, limits=limits, timeouts=timeouts)
-        (directory / "cluster.toml").write_text(self.config.to_toml(), "utf-8")
-
-    def run(self, release, *arguments):
-        command = [sys.executable, "-m", "stretto", *arguments]
-        return subprocess.run(command, cwd=self.directory, env=running(release), capture_output=True, text=True, timeout=120)
-
-    def spawn(self, name, release, *arguments):
-        with (self.directory / f"{name}.log").open("w") as log:
-            options = {"cwd": self.directory, "env": running(release), "stdin": subprocess.PIPE, "stderr": log}
-            self.processes[name] = subprocess.Popen([sys.executable, *arguments], **options)
-
-    def start(self, name, release, *options):
-        where = ["--at", self.observer] if name == "observer" else ["--index", str(name)]
-        self.spawn(name, release, "-m", "stretto", "replica", *where, "--data", f"{name}.data", *options)
-
-    def log(self, name):
-        return (self.directory / f"{name}.log").read_text("utf-8")
-
-    def exit_status(self, name):
-        self.processes[name].communicate(timeout=120)
-        return self.processes.pop(name).returncode
-
-    def stop(self, index):
-        self.processes[index].terminate()
-        assert self.exit_status(index) == 0, self.log(index)
-        assert "differ" not in self.log(index)
+        keys = directory / "cluster.keys"
+        write_keys(keys, new_keyring(), new=True)
+        config = replace(config, replicas=config.replicas[:3], durability=durability, limits=limits, timeouts=timeouts, keys=str(keys))
+        super().__init__(directory, config)
 
     def restart(self, index, release, keeps_data=True):
         self.stop(index)
@@ -85,8 +63,7 @@ class Cluster:
 
     def operations(self):
         """How many operations all replicas have executed; 0 unless one of them may be stopped."""
-        for name in self.processes.keys() - {"observer"}:
-            assert self.processes[name].poll() is None, self.log(name)
+        self.assert_running(self.processes.keys() - {"observer"})
         time.sleep(0.2)  # a status costs more than the calls do
         members = ask_members(self.config)
         statuses = statuses_of(members)
@@ -103,29 +80,35 @@ class Cluster:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", int(self.gateway.partition(":")[2]))) == 0
 
-    def assert_refused(self, name):
+    def assert_refused(self, name, reason):
         assert self.exit_status(name) != 0
-        assert f"version {FENCE}" in self.log(name)
+        assert reason in self.log(name)
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory):
-    return source_of("a03af3d6", tmp_path_factory.mktemp("release"))
+def old(request, tmp_path_factory):
+    return compiled(source_of(RELEASES[request.param], tmp_path_factory.mktemp("release")))
 
 
 @pytest.fixture(params=["memory", "disk"])
 def cluster(request, tmp_path):
-    made = Cluster(tmp_path, request.param)
-    yield made
-    for process in made.processes.values():
-        process.kill()
-        process.communicate()
+    with closing(Cluster(tmp_path, request.param)) as made:
+        yield made
 
 
-def test_release_0_2_upgrades_without_a_failed_call_and_is_shut_out_by_the_rise(cluster, old):
+@pytest.mark.parametrize(
+    ("old", "old_version", "refusal"),
+    [
+        pytest.param("0.3", 2, f"cluster version {CLUSTER_VERSION} is active", id="0.3"),
+        pytest.param("0.2", 1, f"version {FENCE}", id="0.2", marks=pytest.mark.release),
+    ],
+    indirect=["old"],
+    scope="module",
+)
+def test_old_release_upgrades_without_a_failed_call_and_is_shut_out_by_the_rise(cluster, old, old_version, refusal):
     for index in range(3):
         cluster.start(index, old, "--bootstrap")
-    cluster.start("observer", old)
+    cluster.spawn("observer", old, "-m", "stretto", "replica", "--at", cluster.observer, "--data", "observer.data")
     cluster.spawn("gateway", old, "-m", "stretto", "gateway", "--listen", cluster.gateway)
     wait_for(cluster.gateway_listens, "the gateway listens")
     cluster.spawn("clients", old, "-c", CLIENTS, f"http://{cluster.gateway}")
@@ -134,7 +117,7 @@ def test_release_0_2_upgrades_without_a_failed_call_and_is_shut_out_by_the_rise(
     cluster.restart(0, ROOT, keeps_data=False)
     cluster.restart(1, ROOT)
     status = cluster.run(ROOT, "status", "--json")
-    expected = {"active": 1, "newest": 2, "outdated_replicas": [2], "outdated_observers": [cluster.observer]}
+    expected = {"active": old_version, "newest": CLUSTER_VERSION, "outdated_replicas": [2], "outdated_observers": [cluster.observer]}
     assert json.loads(status.stdout)["cluster_version"] == expected
     wait_for(lambda: cluster.run(ROOT, "status").returncode == 0, "stretto status exits with 0")
     refused = cluster.run(ROOT, "upgrade", "--cluster")
@@ -143,16 +126,16 @@ def test_release_0_2_upgrades_without_a_failed_call_and_is_shut_out_by_the_rise(
     cluster.restart(2, ROOT)
     cluster.restart(0, old)  # it loads a checkpoint of this release, from its disk or from a peer
     cluster.restart(0, ROOT)
-    assert status_or_silent(cluster.config, 0).cluster_version == 1
+    assert status_or_silent(cluster.config, 0).cluster_version == old_version
 
     raised = cluster.run(ROOT, "upgrade", "--cluster")
-    assert (raised.returncode, raised.stdout) == (0, "cluster version 2 is active\n"), raised.stderr
+    assert (raised.returncode, raised.stdout) == (0, f"cluster version {CLUSTER_VERSION} is active\n"), raised.stderr
     assert cluster.observer in raised.stderr
-    cluster.assert_refused("observer")
+    cluster.assert_refused("observer", refusal)
     cluster.wait_for_checkpoints()
     cluster.stop(1)
     cluster.start(1, old, "--repair")
-    cluster.assert_refused(1)
+    cluster.assert_refused(1, refusal)
     cluster.start(1, ROOT)
     cluster.wait_for_checkpoints()
     assert cluster.exit_status("clients") == 0, cluster.log("clients")
@@ -163,4 +146,4 @@ def test_release_0_2_upgrades_without_a_failed_call_and_is_shut_out_by_the_rise(
     shutil.rmtree(cluster.directory / "0.data")
     (cluster.directory / "cluster.toml").write_text(replace(cluster.config, replicas=cluster.config.replicas[:1]).to_toml(), "utf-8")
     cluster.start(0, old, "--bootstrap", "--restore", "raised.backup")
-    cluster.assert_refused(0)
+    cluster.assert_refused(0, refusal)
