@@ -6,7 +6,10 @@ import pytest
 from acting import MS
 
 from stretto.catalog import protocol
-from stretto.replication.messages import Heartbeat, Query, QueryReply, Request
+from stretto.core.memory import MemoryBudget
+from stretto.protocols.adaptive.messages import Relay
+from stretto.protocols.adaptive.path_choice import PathChoice
+from stretto.replication.messages import Heartbeat, Prepare, Query, QueryReply, Request
 from stretto.testing.stage import Stage
 
 
@@ -140,3 +143,64 @@ def test_a_query_that_collides_with_a_write_does_not_wait_for_slow_followers():
     cluster.match([1])
     assert cluster.read((0, 1, 2)) is None
     assert cluster.waiting(Request)
+
+
+@pytest.fixture
+def colliding(monkeypatch):
+    """A cluster that relays queries. Only its leader has the write "a"; the Prepares are in flight."""
+    monkeypatch.setattr(PathChoice, "relays_queries", True)
+    cluster = Cluster()
+    cluster.replicas[0].slow_path.activate()
+    cluster.write(cluster.first, b"a", [0])
+    return cluster
+
+
+def test_a_relayed_query_completes_once_a_follower_has_matched_its_position(colliding):
+    handle = colliding.call(colliding.reader, b"", reads=True)
+    for kind in Query, Relay, QueryReply:
+        assert colliding.deliver(kind)
+    assert handle not in colliding.results
+    assert not colliding.waiting(Request)
+    colliding.deliver(Prepare, to=1)
+    colliding.deliver(QueryReply)
+    assert colliding.results[handle] == b"a"
+    assert colliding.text_after_failover() == b"a"
+
+
+def test_a_follower_answers_a_relayed_query_between_two_entries_of_one_prepare(colliding):
+    handle = colliding.call(colliding.reader, b"", reads=True)
+    colliding.deliver(Query)
+    colliding.write(colliding.second, b"b", [0])
+    colliding.lose(Prepare)
+    leader = colliding.replicas[0]
+    leader.leader_log.send_log(1, leader.state.log.last - 1)
+    for kind in Relay, Prepare, QueryReply:
+        colliding.deliver(kind)
+    assert (colliding.results[handle], colliding.replicas[1].state.machine.text) == (b"a", b"ab")
+
+
+def test_a_query_becomes_an_operation_if_its_relays_are_lost(colliding):
+    handle = colliding.call(colliding.reader, b"", reads=True)
+    colliding.deliver(Query)
+    assert colliding.lose(Relay)
+    colliding.run(100 * MS)
+    assert (colliding.results[handle], colliding.reader.metrics()["queries"]) == (b"a", 0)
+
+
+def test_no_query_is_relayed_while_a_follower_runs_an_older_release(colliding):
+    colliding.replicas[2].leader_log.pause_at = None  # its PrepareOk then lacks the flag
+    colliding.settle()
+    colliding.write(colliding.second, b"b", [0])
+    assert colliding.read(range(3)) is None
+    assert not colliding.waiting(Relay)
+    assert colliding.waiting(Request)
+
+
+def test_held_queries_stay_within_the_memory_budget(colliding):
+    colliding.ports[1].memory = MemoryBudget(retention_bytes=16_000)
+    for _ in range(10):
+        colliding.call(colliding.reader, b"", reads=True)
+    colliding.deliver_only(Query, [0])
+    colliding.deliver(Relay)
+    colliding.deliver(Prepare)
+    assert [len(colliding.waiting(QueryReply, source=follower)) for follower in (1, 2)] == [3, 10]
