@@ -33,7 +33,8 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import NULL_SERVICE, SimulationSpec
 from stretto.lab.verify import history
 from stretto.moved import with_previous_keys
-from stretto.services.service import ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import Service, ServiceMachine
 from stretto.services.versions import previous_of
 
 
@@ -42,7 +43,17 @@ def simulation_of(spec: SimulationSpec, trace: traces.Tracer | None = None) -> S
     spec.validate()
     protocol = catalog.protocol_for(spec.config())
     machine, newer = _releases(spec.service) if "roll_out" in spec.faults else (catalog.service(spec.service), None)
-    return Simulation(spec, protocol, machine, _workload(spec), trace, catalog.model_beside(spec.service), newer)
+    simulation = Simulation(spec, protocol, machine, _workload(spec), trace, catalog.model_beside(spec.service), newer)
+    if not spec.writes_as_queries and issubclass(service := catalog.service_class(spec.service), Service):
+        simulation.load.may_query = partial(_is_query, ServiceCodec(service))
+    return simulation
+
+
+def _is_query(codec: ServiceCodec, operation: bytes) -> bool:
+    try:
+        return codec.reads(codec.call(operation)[0])
+    except msgspec.DecodeError:  # a service without a workload gets random bytes
+        return False
 
 
 def _workload(spec: SimulationSpec) -> Workload:

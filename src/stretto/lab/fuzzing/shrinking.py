@@ -90,6 +90,10 @@ def _fewer_degradations(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
         yield {"weather": tuple(name for name in spec.weather if name != left_out)}
 
 
+def _usual_switches(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
+    return ({name: True} for name in ("multicast", "writes_as_queries") if not getattr(spec, name))
+
+
 def _fewer_replicas(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
     for replicas in range(3, spec.replicas, 2):
         yield {"replicas": replicas}
@@ -141,5 +145,6 @@ MOVES: tuple[Move, ...] = (
     partial(_less, "queries", 0),
     partial(_less, "value_bytes", 0),
     *(partial(_usual, table) for table in ("costs", "limits", "links", "timeouts", "disk", "thresholds")),
+    _usual_switches,
     _weaker_faults,
 )

@@ -27,7 +27,7 @@ from stretto.lab.simulation.faults import (
     faults_for,
 )
 from stretto.lab.simulation.faults.base import Strength
-from stretto.lab.simulation.network import Delay, Links
+from stretto.lab.simulation.network import Delay, Links, Places
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.thresholds import Thresholds
 from stretto.lab.simulation.world import Costs
@@ -77,6 +77,9 @@ _SHARE_OF_OVERLOAD = 0.08
 
 _SHARE_OF_UNEQUAL_DELAYS = 0.2
 """The share of runs with far replicas, among those without overload, if the faults are drawn."""
+
+_SHARE_OF_PLACES = 0.25
+"""The share of runs in three zones or regions, among those without overload or far replicas, if the faults are drawn."""
 
 _SHARE_OF_LONE_CALLERS = 0.5
 """The share of runs with one caller for each client, among those without another special load, if the faults are drawn."""
@@ -190,9 +193,39 @@ def _with_load(spec: SimulationSpec, fixed: Fixed) -> SimulationSpec:
         return spec
     if (stream := Random(f"far/{seed}")).random() < _SHARE_OF_UNEQUAL_DELAYS:
         return _with_far_replicas(spec, stream)
+    if (stream := Random(f"places/{seed}")).random() < _SHARE_OF_PLACES and set(OF_SECONDS).isdisjoint(spec.faults):
+        return _with_places(spec, stream, fixed)
     if (stream := Random(f"lone/{seed}")).random() < _SHARE_OF_LONE_CALLERS:
         return _with_lone_callers(spec, stream, fixed.operations)
     return spec
+
+
+def _with_places(spec: SimulationSpec, random: Random, fixed: Fixed) -> SimulationSpec:
+    """A copy in three zones or regions, with clients beside the replicas, whose reads often collide with writes.
+
+    Nodes need time to measure distances. So the calls are spread over seconds, faults are rare, and timeouts are the usual ones.
+    """
+    distance_ns, duration_ns = log_uniform(random, 500_000, 30_000_000), random.randint(1_500_000_000, 4_000_000_000)
+    places = Places(*(round(distance_ns * random.uniform(0.5, 1)) for _ in range(3)))
+    clients = random.randint(3, 6)
+    sessions, operations = clients * random.randint(1, 4), fixed.operations or random.randint(400, 1_200)
+    return msgspec.structs.replace(
+        spec,
+        links=msgspec.structs.replace(spec.links, places=places),
+        multicast=random.random() < 0.5,
+        order=spec.order if random.random() < 0.2 else "auto",
+        clients=clients,
+        sessions=sessions,
+        operations=operations,
+        keys=min(spec.keys, 20),
+        think_ns=duration_ns * sessions // operations,
+        queries=1.0,
+        writes_as_queries=random.random() < 0.1,  # after a declined query, a distant client sends none for a while
+        fault_ns=duration_ns,
+        strengths=_rarer_faults(spec, 50),
+        timeouts=Timeouts(),
+        limits=msgspec.structs.replace(spec.limits, max_sessions=max(spec.limits.max_sessions, 2 * sessions)),
+    )
 
 
 def _with_lone_callers(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
@@ -257,8 +290,8 @@ def _with_far_replicas(spec: SimulationSpec, random: Random) -> SimulationSpec:
     )
 
 
-def _rarer_faults(spec: SimulationSpec) -> dict[str, Strength]:
-    return {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / 5, 4)) for name, drawn in spec.strengths.items()}
+def _rarer_faults(spec: SimulationSpec, factor: int = 5) -> dict[str, Strength]:
+    return {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / factor, 4)) for name, drawn in spec.strengths.items()}
 
 
 def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
@@ -343,10 +376,9 @@ def _crowded(spec: SimulationSpec, random: Random, operations: int | None) -> Si
 _TRAITS = (
     ("replicas",),
     ("clients", "sessions", "limits", "thresholds"),
-    ("operations", "keys", "value_bytes", "think_ns", "queries"),
+    ("operations", "keys", "value_bytes", "think_ns", "queries", "writes_as_queries"),
     ("durability", "identity_files", "faults", "strengths", "weather"),
-    ("timeouts", "disk"),
-    ("links", "order"),
+    ("timeouts", "disk", "links", "multicast", "order"),
     ("costs", "client_costs"),
 )
 """Settings that make sense only together."""

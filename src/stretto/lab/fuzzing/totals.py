@@ -29,6 +29,7 @@ class Totals(msgspec.Struct):
     reconciliations: int = 0
     restarts: int = 0
     recoveries: int = 0
+    relayed_reads: int = 0
     seconds: float = 0.0
     runs_by_replicas: dict[int, int] = msgspec.field(default_factory=dict)
     runs_by_durability: dict[str, int] = msgspec.field(default_factory=dict)
@@ -52,6 +53,7 @@ class Totals(msgspec.Struct):
         self.reconciliations += outcome.reconciliations
         self.restarts += outcome.restarts
         self.recoveries += outcome.recoveries
+        self.relayed_reads += outcome.relayed_reads
         self.undecided += outcome.history == UNDECIDED
         self.failed += outcome.violation is not None
         self.runs_by_replicas[spec.replicas] = self.runs_by_replicas.get(spec.replicas, 0) + 1

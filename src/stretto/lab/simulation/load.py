@@ -47,6 +47,8 @@ class ClosedLoop:
         self.failures: dict[str, int] = {}
         self.latencies_ns: list[int] = []
         self.on_result: Callable[[Machine, int], None] | None = None
+        self.may_query: Callable[[bytes], bool] = lambda operation: True
+        """Selects the operations to which `queries` applies."""
         self._world = world
         self._callers = [(process, clients[process % len(clients)]) for process in range(sessions)]
         self._workload = workload
@@ -101,7 +103,7 @@ class ClosedLoop:
             world.tracer(Called(called_ns, machine.address, process, content))
         if self._observer is not None:
             self._observer.called(operation)
-        reads = self._queries > 0 and self._random.random() < self._queries
+        reads = self._queries > 0 and self._random.random() < self._queries and self.may_query(content)
         done = partial(self._returned, machine, operation)
         if self._are_lone_callers and hasattr(machine.node, "call_now"):
             machine.node.call_now(content, done, None, 0, reads)

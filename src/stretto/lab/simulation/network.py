@@ -71,6 +71,19 @@ class Delay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return lambda: base + int(spread * lognormal(0.0, sigma))
 
 
+class Places(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The one-way delays between three zones or regions. Nodes are in A, B and C in turn, by address; replica 0 is in A."""
+
+    ab_ns: int = 0
+    ac_ns: int = 0
+    bc_ns: int = 0
+
+    def delay_ns(self, source: Address, destination: Address) -> int:
+        """The delay between the places of two nodes."""
+        one, other = source % 3, destination % 3
+        return 0 if one == other else (self.ab_ns, self.ac_ns, self.bc_ns)[one + other - 1]
+
+
 class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How long datagrams travel: `transit`, drawn once a datagram, and `skew`, drawn once a copy.
 
@@ -84,6 +97,7 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `reorder_delay`: how long it is delayed;
     - `between_replicas_ns`: how much longer a datagram takes from one replica to another, which makes their agreements dearer;
     - `far_ns`: how much longer a datagram takes between one of the last `far_replicas` replicas and the other nodes, on plain links;
+    - `places`: how much longer it takes between zones or regions, on plain links;
     - `spell_ns`: if it is not 0, the network alternates: undisturbed for that long, then disturbed by `loss` and `reorder` for that long.
 
     Only multicasts are delayed, as in the experiments of the NSDI'15 paper (section 6): protocols depend on the order of multicasts.
@@ -99,6 +113,7 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     between_replicas_ns: int = 0
     far_replicas: int = 1
     far_ns: int = 0
+    places: Places = Places()
 
     @property
     def disturbed(self) -> bool:
@@ -125,6 +140,7 @@ class DirectNetwork:
         self._between_replicas_ns = links.between_replicas_ns
         self._far = frozenset(self._group[::-1][: links.far_replicas])
         self._far_ns = links.far_ns
+        self._places = None if links.places == Places() else links.places
         self._others = {member: tuple(other for other in group if other != member) for member in group}
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
@@ -135,7 +151,8 @@ class DirectNetwork:
             sent += self._between_replicas_ns
         for receiver in self._others.get(source, self._group) if destination == GROUP else (destination,):
             is_far = self._far_ns and (source in self._far) != (receiver in self._far)
-            deliver(receiver, sent + skew() + (self._far_ns if is_far else 0))
+            distance_ns = 0 if self._places is None else self._places.delay_ns(source, receiver)
+            deliver(receiver, sent + skew() + distance_ns + (self._far_ns if is_far else 0))
 
 
 class DisturbedNetwork:

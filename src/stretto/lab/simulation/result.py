@@ -66,6 +66,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
     history: str | None
     metrics: list[dict[str, Any]]
     violation: FoundViolation | None
+    relayed_reads: int = 0
+    """The reads that completed after a follower's reply to the leader's relay. Only a run with checks counts them."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

@@ -92,7 +92,7 @@ def _world_of(
         from stretto.lab.simulation.encrypted import EncryptedDelivery  # needs the library `cryptography`
 
         world.post = EncryptedDelivery(world, spec.replicas + spec.sequencers, Random(f"{spec.seed}/keys"))
-    world.has_multicast = cloud is None
+    world.has_multicast = spec.multicast and cloud is None
     world.watchdog_ns = spec.timeouts.ns("leader_timeout") // 4
     if fabric is not None:
         fabric.at = world.at
@@ -549,6 +549,7 @@ class Simulation:
             history=self._history_verdict,
             metrics=metrics,
             violation=violation,
+            relayed_reads=0 if self._calls.replies is None else self._calls.replies.relayed_reads,
         )
 
 

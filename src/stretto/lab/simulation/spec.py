@@ -50,6 +50,8 @@ _SINGLE = (
     "cloud",
     "cluster_version",
     "value_bytes",
+    "multicast",
+    "writes_as_queries",
 )
 _TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk", "thresholds")
 
@@ -124,6 +126,10 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value_bytes: int = 0
     """The size of written values, if the service's workload has this parameter; 0 for its default."""
     thresholds: Thresholds = Thresholds()
+    multicast: bool = True
+    """Whether the cluster has a multicast group."""
+    writes_as_queries: bool = True
+    """Whether `queries` applies to writes too, which the replicas must then decline. If not, only the service's queries are sent so."""
 
     def initial_cluster_version(self) -> int:
         """By default the newest. It is 1 if a fault is to raise it, and for the null service, whose outcomes it cannot change."""
@@ -133,9 +139,10 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The configuration that the nodes see."""
         members = tuple(Member(f"replica-{index}", 1) for index in range(self.replicas))
         sequencers = tuple(Member(f"sequencer-{index}", 1) for index in range(self.sequencers))
+        group = _GROUP if self.multicast else None
         shared = (self.protocol, self.service, self.durability)
         return ClusterConfig(
-            members, *shared, multicast=_GROUP, sequencers=sequencers, timeouts=self.timeouts, limits=self.limits, order=self.order
+            members, *shared, multicast=group, sequencers=sequencers, timeouts=self.timeouts, limits=self.limits, order=self.order
         )
 
     def strength_of(self, fault: str) -> Strength:

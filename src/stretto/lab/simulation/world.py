@@ -369,8 +369,9 @@ class Machine:
         if self._world.has_multicast:
             self.send(GROUP, message)
             return
-        for replica in self._world.group:
-            if replica != self.address:
+        members = self._world.members
+        for replica, address in enumerate(self._world.group if members is None else members.known_to(self)):
+            if address != self.address:
                 self.send(replica, message)
 
     def set_timer(self, name: str, delay_ns: int) -> None:

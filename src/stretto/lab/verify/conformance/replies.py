@@ -19,6 +19,8 @@ class Replies:
 
     def __init__(self, *, is_query: bool = False) -> None:
         self.is_query = is_query
+        self.is_relayed = False
+        """Whether a follower has replied to the leader's relay of the query."""
         self.committed: Any = None
         """A reply about a committed position, if one has come. It needs no quorum."""
         self.senders: dict[tuple[int, int, bytes], tuple[set[int], set[int]]] = {}
@@ -49,6 +51,8 @@ class ReplyObserver:
     """
 
     def __init__(self, rules: Rules) -> None:
+        self.relayed_reads = 0
+        """The calls that a query has completed after a follower's reply to its relay."""
         self._rules = rules
         self._requests: dict[tuple[int, int], Replies] = defaultdict(Replies)  # by session and number
         self._queries: dict[tuple[int, int], Replies] = defaultdict(lambda: Replies(is_query=True))  # by client and number
@@ -70,6 +74,7 @@ class ReplyObserver:
             case "QueryReply":
                 self._last_query = self._queries[client, message.number]
                 self._last_query.add(n, sender, message, message.matched)
+                self._last_query.is_relayed |= message.relayed and sender != message.view % n
 
     def check_request(self, operation: Operation, session: int, number: int) -> None:
         """Check a call that has returned a result of this request."""
@@ -78,3 +83,4 @@ class ReplyObserver:
     def check_query(self, operation: Operation) -> None:
         """Check a call that the last QueryReply has completed."""
         self._last_query.check(operation, self._rules)
+        self.relayed_reads += self._last_query.is_relayed
