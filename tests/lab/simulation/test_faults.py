@@ -38,6 +38,7 @@ ELSEWHERE = (
     "cluster_upgrade",
     "skip",
     "low_memory",
+    "leader_power_cut",
     "member",
     "old_file",
     "restore",

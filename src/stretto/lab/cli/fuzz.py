@@ -200,6 +200,7 @@ def _print(totals: Totals) -> None:
         ("messages", f"{totals.messages:,} in {totals.virtual_seconds:,.1f} virtual seconds"),
         ("reconciliations", f"{totals.reconciliations:,}"),
         ("restarts", f"{totals.restarts:,}; {totals.recoveries:,} of them with lost state, and back in service"),
+        ("early Prepares", f"leaders lost {totals.lost_sent_entries:,} entries that they had sent"),
         ("undecided", f"{totals.undecided:,} histories"),
         ("reached", f"{totals.features:,} coverage features"),
         ("violations", Text(str(totals.failed), "bold red" if totals.failed else "bold green")),

@@ -17,6 +17,7 @@ from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.faults import (
     APART_FROM_MEMBER,
     CLUSTER_UPGRADE,
+    LEADER_POWER_CUT,
     LOW_MEMORY,
     MEMBER,
     NO_MULTICAST,
@@ -60,7 +61,7 @@ _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
 
-_EXTRAS = (CLUSTER_UPGRADE, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
+_EXTRAS = (CLUSTER_UPGRADE, LEADER_POWER_CUT, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
 """The faults that `_with_extras` draws."""
 
 _SHARE_OF_ALARMS = 0.15
@@ -68,6 +69,9 @@ _SHARE_OF_ALARMS = 0.15
 
 _SHARE_OF_UPGRADES = 0.3
 """The share of runs that begin at the first cluster version, and raise it."""
+
+_SHARE_OF_AIMED_CUTS = 0.6
+"""The share of runs with `leader_power_cut`, among those with disks. It is large, since that fault needs a leader that orders."""
 
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
@@ -171,7 +175,7 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
-    for name, share in ((LOW_MEMORY, _SHARE_OF_ALARMS), (CLUSTER_UPGRADE, _SHARE_OF_UPGRADES)):
+    for name, share in ((LOW_MEMORY, _SHARE_OF_ALARMS), (CLUSTER_UPGRADE, _SHARE_OF_UPGRADES), (LEADER_POWER_CUT, _SHARE_OF_AIMED_CUTS)):
         if name in possible and (stream := Random(f"{name}/{seed}")).random() < (likely if fixed.faults else share):
             spec = _with_fault(spec, name, stream, fixed)
     slow = Random(f"seconds/{seed}")
@@ -291,7 +295,12 @@ def _with_far_replicas(spec: SimulationSpec, random: Random) -> SimulationSpec:
 
 
 def _rarer_faults(spec: SimulationSpec, factor: int = 5) -> dict[str, Strength]:
-    return {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / factor, 4)) for name, drawn in spec.strengths.items()}
+    """The strengths with lower frequencies. The aimed power cut is rare already, since it waits until the cluster serves."""
+    return spec.strengths | {
+        name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / factor, 4))
+        for name, drawn in spec.strengths.items()
+        if name != LEADER_POWER_CUT
+    }
 
 
 def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:

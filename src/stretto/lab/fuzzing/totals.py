@@ -30,6 +30,7 @@ class Totals(msgspec.Struct):
     restarts: int = 0
     recoveries: int = 0
     relayed_reads: int = 0
+    lost_sent_entries: int = 0
     seconds: float = 0.0
     runs_by_replicas: dict[int, int] = msgspec.field(default_factory=dict)
     runs_by_durability: dict[str, int] = msgspec.field(default_factory=dict)
@@ -54,6 +55,7 @@ class Totals(msgspec.Struct):
         self.restarts += outcome.restarts
         self.recoveries += outcome.recoveries
         self.relayed_reads += outcome.relayed_reads
+        self.lost_sent_entries += outcome.lost_sent_entries
         self.undecided += outcome.history == UNDECIDED
         self.failed += outcome.violation is not None
         self.runs_by_replicas[spec.replicas] = self.runs_by_replicas.get(spec.replicas, 0) + 1

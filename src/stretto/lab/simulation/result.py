@@ -68,6 +68,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
     violation: FoundViolation | None
     relayed_reads: int = 0
     """The reads that completed after a follower's reply to the leader's relay. Only a run with checks counts them."""
+    lost_sent_entries: int = 0
+    """The entries that leaders had sent before their sync, and lacked after a restart. Only a run with checks counts them."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

@@ -35,6 +35,7 @@ from stretto.lab.verify.calls import CallObserver
 from stretto.lab.verify.conformance.replies import ReplyObserver
 from stretto.lab.verify.conformance.rules import RULES
 from stretto.lab.verify.conformance.views import ViewObserver
+from stretto.lab.verify.early_sends import EarlySendObserver
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.leases import check_leases
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, at_most, check, is_linearization
@@ -138,6 +139,7 @@ class Simulation:
         self._faults = self._begin_faults(network, workload)
         self._rules = RULES.get(protocol.name) if spec.checks else None
         self._calls = CallObserver(newest, None if self._rules is None else ReplyObserver(self._rules))
+        self._early_sends = EarlySendObserver()
         self._coverage = Coverage(lambda: self._faults.active)
         self._begin_checks()
         random, calls = Random(f"{spec.seed}/load"), self._calls if spec.checks else None
@@ -463,6 +465,8 @@ class Simulation:
             if self.spec.checks:
                 self._logs.began_again(host.address, replica, kept_state)
                 self._observe(host, replica, start, kept_state)
+                if kept_state:
+                    self._early_sends.on_restart(host.address, replica, host.sent_early)
             return replica
 
         host.start(begin)
@@ -550,6 +554,7 @@ class Simulation:
             metrics=metrics,
             violation=violation,
             relayed_reads=0 if self._calls.replies is None else self._calls.replies.relayed_reads,
+            lost_sent_entries=self._early_sends.lost_entries,
         )
 
 

@@ -96,6 +96,8 @@ class World:
         self.tap: Callable[[Address, Address, list[Message]], None] | None = None
         self.on_delivery: Callable[[Machine, Address, Message], None] | None = None
         """Called with the receiver, the sender and the message, before a node handles it."""
+        self.on_early_prepare: Callable[[Machine, int, int], None] | None = None
+        """Called with a leader that has sent entries before its sync, and the times at which that sync begins and ends."""
         self.watchdog_ns = 0
         self.has_multicast = True  # if not, a machine sends a copy to each replica, and pays for each
         self.post: EncryptedDelivery | None = None
@@ -202,6 +204,9 @@ class Machine:
     served = False
     """Whether the disk shows that the replica has been in service."""
 
+    sent_early: Sequence[Message] = ()
+    """The messages that have left before the present sync. After a crash, they stay until the next node has been built."""
+
     first: tuple[int, ...] | None = None
     """The content of an identity file: the first incarnations of all replicas, once this one has been in service."""
 
@@ -259,6 +264,7 @@ class Machine:
         self._deadlines.clear()
         self._wakeups.clear()
         self.node = factory(self)
+        self.sent_early = ()
         self._finish(0)
 
     def end_node(self) -> None:

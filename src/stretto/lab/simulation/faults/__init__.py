@@ -11,6 +11,7 @@
 - `notice`: replicas get exit notifications after crashes, some of them late, and false ones about running members. Without it, all crashes
   are silent;
 - `kill`, `power_cut`: crashes of replicas with disks, which keep their state; a write in progress is torn;
+- `leader_power_cut`: a leader crashes while it syncs entries that it has already sent; sometimes all replicas crash with it;
 - `terminate`: orderly stops of replicas with disks, which write a final checkpoint;
 - `attacker`: records datagrams and sends them again, also changed and to others. The cluster has keys then;
 - `slow_disk`, `disk_full`, `failing_sync`, `bit_flip`: of disks. `bit_flip` counts as lost state;
@@ -29,6 +30,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -37,7 +39,17 @@ from stretto.core.trace import FaultBegun, FaultEnded
 from stretto.lab.simulation.faults.attacker import Attacker
 from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, FaultTargets, Strength
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
-from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart, Terminate
+from stretto.lab.simulation.faults.crashes import (
+    Crash,
+    FalseBootstrap,
+    Kill,
+    LateBegin,
+    LeaderPowerCut,
+    PowerCut,
+    Restart,
+    SequencerRestart,
+    Terminate,
+)
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import (
@@ -79,6 +91,8 @@ NO_MULTICAST = "no_multicast"
 LOW_MEMORY = "low_memory"
 
 CLUSTER_UPGRADE = "cluster_upgrade"
+
+LEADER_POWER_CUT = "leader_power_cut"
 
 RESTORE = "restore"
 """A run with this fault has two clusters: the original and the restored one."""
@@ -123,6 +137,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     RESTORE: (LateMessages,),
     LOW_MEMORY: (LowMemory,),
     CLUSTER_UPGRADE: (ClusterUpgrade,),
+    LEADER_POWER_CUT: (LeaderPowerCut,),
 }
 """Every fault by its name."""
 
@@ -207,6 +222,8 @@ class Faults:
         return int(log_uniform(fault.random, fault.shortest_ns, fault.max_interval_ns) / self._strengths[name].frequency)
 
     def _on_due(self, fault: Fault, name: str) -> None:
+        if fault.aim(partial(self._begin, fault, name)):
+            return
         if fault.random.random() < 0.5:
             self._begin(fault, name)
         else:

@@ -136,6 +136,10 @@ class Fault(ABC):
     def end(self) -> None:
         """Heal the fault."""
 
+    def aim(self, begin: Callable[[], None]) -> bool:
+        """Called when the fault is due. One that chooses its own moment returns True, and calls `begin` then."""
+        return False
+
     def on_restore(self) -> None:  # noqa: B027, a hook that few faults need
         """Called after the cluster has been restored from a backup."""
 

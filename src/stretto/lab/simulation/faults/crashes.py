@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from stretto.core.bootstrap import Begin
@@ -144,9 +145,12 @@ class PowerCut(Fault):
     max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any] | None:
-        """Crash all, if all have been in service and therefore keep their state."""
-        running = self.lifecycle.running()
-        if not running or len(self.lifecycle.may_crash_later()) < len(running):
+        """Crash all that run."""
+        return self._cut(self.lifecycle.running())
+
+    def _cut(self, running: list[Machine]) -> dict[str, Any] | None:
+        """Crash these replicas, if all have been in service and therefore keep their state."""
+        if not running or not set(running) <= set(self.lifecycle.may_crash_later()):
             return None
         for machine in running:
             self.lifecycle.crash(machine)
@@ -162,6 +166,28 @@ class PowerCut(Fault):
         """Restart those that are still down."""
         for machine in self._machines:
             self.lifecycle.restart(machine)
+
+
+class LeaderPowerCut(PowerCut):
+    """A leader crashes during the sync of entries that it has sent, so its followers may have entries that it lacks.
+
+    A crash at a random time seldom hits that moment.
+    """
+
+    def aim(self, begin: Callable[[], None]) -> bool:
+        """Wait for the next Prepare that leaves early."""
+        world = self.targets.world
+
+        def on_early_prepare(leader: Machine, from_ns: int, until_ns: int) -> None:
+            self._leader, world.on_early_prepare = leader, None
+            world.at(self.random.randint(from_ns, until_ns), lambda *_: begin())
+
+        world.on_early_prepare = on_early_prepare
+        return True
+
+    def begin(self) -> dict[str, Any] | None:
+        """Crash the leader, or in a quarter of the cases all replicas."""
+        return super().begin() if self.random.random() < 0.25 else self._cut([self._leader])
 
 
 class SequencerRestart(MachineFault):
