@@ -105,6 +105,12 @@ def steady(
     return swarm("--protocol", protocol, *_short(replicas, durability, faults, operations), *changes)
 
 
+def early_prepares(*settings: str) -> Hunter:
+    """Random short runs in which an adaptive leader orders, and crashes while it syncs entries that it has sent."""
+    load = ("queries=0", "think_ns=0", "links.skew.spread_ns=100000", "fault_ns=500000000")
+    return steady("leader_power_cut,loss", *load, *settings, protocol="adaptive", durability="disk", operations=200)
+
+
 def disordered(protocol: str) -> Hunter:
     """Random short runs with frequent view changes, in which five replicas receive requests in different orders."""
     settings = ("order=arrival", "queries=0", "think_ns=0", "links.skew.spread_ns=1000000", "fault_ns=200000000")

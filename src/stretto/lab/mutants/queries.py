@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import scenario, swarm
+from stretto.lab.mutants.hunters import scenario, steady, swarm
 from stretto.lab.mutants.mutant import Mutant
 
 _CALLS = "stretto.replication.clients.query_client"
@@ -74,6 +74,14 @@ MUTANTS = (
         "countOf(matched.values(), reply)",
         "sum(other.hash == reply.hash for other in matched.values())",
         scenario("test_matched_queries.py::test_matched_replies_of_different_views_complete_no_query"),
+    ),
+    Mutant(
+        "query-relayed-by-the-leader-alone",
+        "The leader's reply to a relayed query counts only with equal replies of f followers",
+        _CALLS,
+        "countOf(matched.values(), reply) >= majority",
+        "(leader in sent.relayed or countOf(matched.values(), reply) >= majority)",
+        steady("crash,loss", "queries=1", "writes_as_queries=false", protocol="adaptive", durability="disk", operations=200),
     ),
     Mutant(
         "query-matched-not-persisted",
