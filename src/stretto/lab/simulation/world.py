@@ -414,7 +414,10 @@ class Machine:
         """Do nothing: this machine has no disk."""
 
     def identify(self, first: Sequence[int]) -> None:
-        self.first = tuple(first)
+        """Keep the identity of the first epoch only, as a real host does."""
+        members = self._world.members
+        if members is None or not members.epoch_of(self):
+            self.first = tuple(first)
 
     def compact(self, records: Sequence[Message]) -> None:
         """Do nothing."""
