@@ -67,6 +67,11 @@ def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
         ("query-unmatched-reply-counted", "result without a quorum"),
         ("adaptive-prepare-drops-later-entries", "follower lost an entry"),
         ("adaptive-merge-drops-the-fast-path", "merge lost an entry"),
+        ("query-relayed-by-the-leader-alone", "result without a quorum"),
+        ("fence-not-persisted", "leader resumed its view"),
+        ("fence-not-awaited", "leader resumed its view"),
+        ("compaction-drops-the-fence", "leader resumed its view"),
+        ("replies-leave-early", "reply before its sync"),
     ],
 )
 def test_fuzz_finds_a_broken_rule_of_the_specification_within_20_runs(name: str, kind: str) -> None:
