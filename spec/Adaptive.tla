@@ -34,12 +34,13 @@ VARIABLES
     disk,     \* [replica]: the state in which it would restart
     held,     \* [view][replica]: the logs that its replies may have named
     acked,    \* [view][replica]: the matched ones. The leader's are its Prepares
+    early,    \* [view]: the Prepares that have left before their sync
     final,    \* the logs that some replica has committed
     votes,    \* the DoViewChange messages
     starts,   \* the StartView messages
     query     \* one read that skips the log; see NoQuery
 
-vars == <<node, disk, held, acked, final, votes, starts, query>>
+vars == <<node, disk, held, acked, early, final, votes, starts, query>>
 
 Max(S) == CHOOSE x \in S : \A y \in S : x >= y
 Min(S) == CHOOSE x \in S : \A y \in S : x <= y
@@ -83,7 +84,7 @@ NoLogs == [v \in View |-> [r \in Replica |-> {}]]
 Init ==
     /\ node = [r \in Replica |-> Blank]
     /\ disk = IF HasDisk THEN node ELSE <<>>
-    /\ held = NoLogs /\ acked = NoLogs
+    /\ held = NoLogs /\ acked = NoLogs /\ early = [v \in View |-> {}]
     /\ final = {} /\ votes = {} /\ starts = {}
     /\ query = NoQuery
 
@@ -97,8 +98,10 @@ QueryReply(r, n) == [from |-> r, view |-> n.view, log |-> n.log, isMatched |-> n
 
 HasUnsynced(n, d) == HasDisk /\ n.log # d.log
 
+\* Replies wait for the sync. After an early Prepare, so does all input.
 \* Code: runtime.host.bursts:Bursts.sync
 MayReply(n, d) == IsNormal(n) /\ ~HasUnsynced(n, d)
+TakesInput(n, d) == HasUnsynced(n, d) => n.log \notin early[n.view]
 
 \* Replica r takes the state n, and its disk the state d. Within a view, it may
 \* reply about any position.
@@ -113,17 +116,20 @@ Update(r, n, d) ==
             /\ acked' = [acked EXCEPT ![n.view][r] = @ \cup Prefixes(UpTo(n.log, n.matched))]
             /\ query' = IF query.isSent THEN [query EXCEPT !.replies = @ \cup {QueryReply(r, n)}] ELSE query
        ELSE UNCHANGED <<held, acked, query>>
+    /\ UNCHANGED early
 
-\* What a sync leaves on the disk of replica r in the state n.
+\* What a sync leaves on the disk of replica r in the state n. A fence stays.
 \* Code: replication.leader.log_replication:LeaderLog.replay
-\* Code: replication.views.view_change:ViewChange.replay
-Stored(r, n) == n
+\* Code: replication.views.view_change:ViewChange.records
+Stored(r, n) == [n EXCEPT !.view = Max({@, disk[r].view})]
 
 \* No message waits for the sync of a commit, or of the match that it implies.
 \* Code: replication.rsm.state:ReplicatedState.commit_up_to
 OnlyCommits(old, new) == new = [old EXCEPT !.committed = new.committed, !.matched = Max({@, new.committed})]
 
-Become(r, n) == Update(r, n, IF OnlyCommits(node[r], n) THEN disk[r] ELSE Stored(r, n))
+Become(r, n) ==
+    /\ TakesInput(node[r], disk[r])
+    /\ Update(r, n, IF OnlyCommits(node[r], n) THEN disk[r] ELSE Stored(r, n))
 
 -----------------------------------------------------------------------------
 (* When a call completes. The replicas H have named one log in view v, and *)
@@ -157,7 +163,7 @@ SendQuery ==
     /\ query' = [isSent  |-> TRUE,
                  before  |-> Completed,
                  replies |-> {QueryReply(r, node[r]) : r \in {o \in Replica : MayReply(node[o], disk[o])}}]
-    /\ UNCHANGED <<node, disk, held, acked, final, votes, starts>>
+    /\ UNCHANGED <<node, disk, held, acked, early, final, votes, starts>>
 
 -----------------------------------------------------------------------------
 (* Normal operation                                                        *)
@@ -167,7 +173,7 @@ SendQuery ==
 \* Code: protocols.adaptive.replica:AdaptiveReplica.place
 \* Code: protocols.speculative.replica:SpeculativeReplica.place
 Accept(r, request) == LET n == node[r] IN
-    /\ IsNormal(n) /\ request \notin Entries(n.log)
+    /\ IsNormal(n) /\ TakesInput(n, disk[r]) /\ request \notin Entries(n.log)
     /\ Update(r, [n EXCEPT !.log = Append(@, request),
                            !.matched = IF IsAdaptive /\ Leads(r) THEN @ + 1 ELSE @], disk[r])
     /\ UNCHANGED <<votes, starts>>
@@ -181,29 +187,29 @@ Adopted(own, log) == IF log \preceq own THEN own ELSE log
 \* Code: replication.leader.log_replication:LeaderLog._continues_our_log
 Continues(n, log) == UpTo(n.log, n.matched) \preceq log
 
-Prepared(v) == acked[v][Leader(v)]
+Prepared(v) == acked[v][Leader(v)] \cup early[v]
 
 \* A Prepare or a Heartbeat shows a follower a prefix of its leader's log. A
 \* follower that executes in time slices takes several of these steps.
 \* Code: replication.leader.log_replication:LeaderLog._continue_with
 \* Code: replication.leader.log_replication:LeaderLog._compare
 Match(r, log) == LET n == node[r] IN
-    /\ IsAdaptive /\ IsNormal(n) /\ log \in Prepared(n.view)
+    /\ IsAdaptive /\ IsNormal(n) /\ ~Leads(r) /\ log \in Prepared(n.view)
     /\ Len(log) > n.matched /\ Continues(n, log)
     /\ Become(r, [n EXCEPT !.log = Adopted(@, UpTo(@, n.matched) \o After(log, n.matched)),
                            !.matched = Len(log)])
     /\ UNCHANGED <<votes, starts>>
 
 \* The leader commits what a majority has matched, and then its followers do.
-\* These messages name a position, but no hash. In Speculative Paxos, this
-\* commits the log with which a view starts.
+\* It counts itself without a look at its disk. These messages name a position,
+\* but no hash. In Speculative Paxos, this commits the first log of a view.
 \* Code: replication.leader.log_replication:LeaderLog._commit_what_a_majority_has
 \* Code: replication.leader.log_replication:LeaderLog._learn_commit
 \* Code: replication.views.view_change:ViewChange.note_entered
 Commit(r, p) == LET n == node[r]
                     Reaches(logs) == \E log \in logs : Len(log) = p IN
     /\ IsNormal(n) /\ p \in n.committed + 1..n.matched
-    /\ IF Leads(r) THEN IsCommit({o \in Replica : Reaches(acked[n.view][o])})
+    /\ IF Leads(r) THEN IsCommit({r} \cup {o \in Replica : Reaches(acked[n.view][o])})
                    ELSE Reaches(final \cap Prepared(n.view))
     /\ Become(r, [n EXCEPT !.committed = p])
     /\ UNCHANGED <<votes, starts>>
@@ -356,6 +362,24 @@ Restart(r) ==
     /\ Update(r, disk[r], disk[r])
     /\ UNCHANGED <<votes, starts>>
 
+\* The leader syncs a record that it has left its view, but goes on leading.
+\* Code: replication.views.view_change:ViewChange.fence
+Fence(r) == LET n == node[r] IN
+    /\ HasDisk /\ IsAdaptive /\ IsNormal(n) /\ Leads(r) /\ n.view < MaxView
+    /\ TakesInput(n, disk[r])
+    /\ Update(r, n, [Stored(r, n) EXCEPT !.view = n.view + 1])
+    /\ UNCHANGED <<votes, starts>>
+
+IsFenced(n, d) == d.view > n.view
+
+\* The leader sends entries that a restart may take from it. The fence keeps it
+\* from filling their positions again in this view.
+\* Code: replication.leader.log_replication:LeaderLog.expedite
+PrepareEarly(r) == LET n == node[r] IN
+    /\ HasUnsynced(n, disk[r]) /\ Leads(r) /\ IsFenced(n, disk[r])
+    /\ early' = [early EXCEPT ![n.view] = @ \cup Prefixes(n.log)]
+    /\ UNCHANGED <<node, disk, held, acked, final, votes, starts, query>>
+
 -----------------------------------------------------------------------------
 Next ==
     \/ SendQuery
@@ -369,6 +393,8 @@ Next ==
           \/ Crash(r)
           \/ Sync(r)
           \/ Restart(r)
+          \/ Fence(r)
+          \/ PrepareEarly(r)
     \/ \E v \in View, others \in SUBSET votes, known \in Incarnations, log \in Log : Start(v, others, known, log)
 
 Spec == Init /\ [][Next]_vars

@@ -6,7 +6,8 @@ CONSTANTS
     L0, L1, L2,     \* the leaders of the views
     LastServing,    \* a higher view only starts, which decides Durability
     HasCommits,     \* without commits, every entry goes through the merge
-    HasRead
+    HasRead,
+    HasFence
 
 LeaderOf(v) == <<L0, L1, L2>>[v + 1]
 Symmetry == Permutations(Request) \cup Permutations(Replica \ {Leader(v) : v \in View})
@@ -36,21 +37,32 @@ ChangeView(v, known) ==
              \E log \in IF v <= LastServing THEN Log ELSE {Kept(others \cup {VoteOf(Leader(v), v, known)})} :
                 Start(v, others, known, log)
 
-\* No other replica can observe unsynced entries, so the steps of others can
-\* wait until these are synced or lost. A commit gets no Sync of its own: a
-\* replica that forgets it can commit again.
-Gathering == {r \in Replica : HasUnsynced(node[r], disk[r])}
+\* Nobody can observe entries that are neither synced nor sent, so the steps of
+\* other replicas can wait. Several such entries matter only if they are sent.
+Gathering == {r \in Replica : HasUnsynced(node[r], disk[r]) /\ node[r].log \notin early[node[r].view]}
+
+Gather(r) ==
+    \/ PrepareEarly(r)
+    \/ Leads(r) /\ IsFenced(node[r], disk[r]) /\ \E request \in Request : Accept(r, request)
+
+\* A commit gets no Sync of its own: a replica that forgets it can commit again.
+SyncOrRestart(r) == (HasUnsynced(node[r], disk[r]) /\ Sync(r)) \/ Restart(r)
 
 BoundedNext ==
-    IF Gathering # {} THEN \E r \in Gathering : Sync(r) \/ Restart(r) ELSE
+    IF Gathering # {} THEN \E r \in Gathering : Gather(r) \/ SyncOrRestart(r) ELSE
     IF IsEnding THEN ChangeView(MaxView, Blank.incarnations) ELSE
     \/ \E r \in Replica : Serves(r) /\ Serve(r)
     \/ HasCommits /\ \E log \in IF IsAdaptive THEN final ELSE Completed, r \in Replica : Learn(r, log)
     \/ \E v \in 1..MaxView, known \in Knowable : ChangeView(v, known)
     \/ \E s \in starts : s.view <= LastServing /\ \E r \in Replica : Enter(r, s)
     \/ Crashed = {} /\ \E r \in Replica : Crash(r)
-    \/ \E r \in Replica : Restart(r)
+    \/ \E r \in Replica : SyncOrRestart(r)
+    \/ HasFence /\ \E r \in Replica : ~IsFenced(node[r], disk[r]) /\ Fence(r)
     \/ HasRead /\ SendQuery
+
+\* An invariant for disks, since Durability counts only replies and would miss a
+\* commit of unsynced entries. All commits are from serving views.
+DurableCommits == \A s \in starts : s.view > LastServing => \A log \in final : log \preceq s.log
 
 \* Without commits, crashes and disks, adaptive states count as equal if they
 \* differ only in messages that can no longer matter: replies that contradict
@@ -92,6 +104,7 @@ LongerOfBoth(Q) == Longest({MatchedPrefix(Q), OnlySupported(Q)})
 KnownToAny(Q) == Highest({m.incarnations : m \in Q})
 
 RepliesAtOnce(n, d) == IsNormal(n)
+LeaderRepliesEarly(n, d) == IsNormal(n) /\ (HasUnsynced(n, d) => IsFenced(n, d))
 
 \* A follower recovers its matched position only from StartViews and commits.
 WithoutMatched(r, n) ==

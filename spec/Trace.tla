@@ -40,7 +40,7 @@ Reset ==
     /\ held' = NoLogs /\ acked' = NoLogs
     /\ final' = {} /\ votes' = {} /\ starts' = {}
     /\ query' = NoQuery
-    /\ UNCHANGED disk
+    /\ UNCHANGED <<disk, early>>
 
 TraceInit == Init /\ done = 0
 

@@ -18,6 +18,8 @@ class World:
     """Whether one replica may lose its whole state."""
     disk: bool = False
     """Whether replicas have disks, from which they may restart any number of times."""
+    fence: bool = False
+    """Whether a leader with a disk may store the fence, and then send Prepares before their sync."""
     read: bool = False
     partitioned: bool = False
     adaptive: bool = True
@@ -25,10 +27,16 @@ class World:
 
     def configuration(self) -> str:
         """The text of TLC's configuration file."""
-        flags = {"HasCommits": self.commits, "HasRead": self.read, "IsAdaptive": self.adaptive, "HasDisk": self.disk}
+        flags = {
+            "HasCommits": self.commits,
+            "HasRead": self.read,
+            "IsAdaptive": self.adaptive,
+            "HasDisk": self.disk,
+            "HasFence": self.fence,
+        }
         return f"""
             INIT Init NEXT BoundedNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
-            INVARIANTS Agreement Durability AtMostOnce LinearizableReads
+            INVARIANTS Agreement Durability AtMostOnce LinearizableReads {"DurableCommits" if self.disk else ""}
             {"CONSTRAINT Partitioned" if self.partitioned else ""}
             {"VIEW Relevant" if self.adaptive and not (self.commits or self.crash or self.disk) else ""}
             CONSTANTS
@@ -49,6 +57,10 @@ WORLDS = {
     "read": World(3, 1, serving=2, commits=True, read=True),
     "partition": World(5, 2, serving=2, commits=True, partitioned=True),
     "disk": World(3, 1, commits=True, read=True, disk=True),
+    "fence": World(3, 2, disk=True, fence=True),
+    "fence-commits": World(3, 1, commits=True, disk=True, fence=True),
+    "fence-read": World(3, 1, serving=2, read=True, disk=True, fence=True),
+    "fence-recovery": World(3, 1, views=3, serving=2, crash=True, disk=True, fence=True),
     "speculative-three": World(3, 2, commits=True, adaptive=False),
     "speculative-five": World(5, 2, adaptive=False),
     "speculative-recovery": World(3, 1, views=3, serving=2, crash=True, adaptive=False),
@@ -78,6 +90,9 @@ WEAKENED = {
         ("vote-outlives-state", "recovery", "IsCurrent <- Unchecked"),
         ("reply-before-sync", "disk", "MayReply <- RepliesAtOnce"),
         ("matched-not-stored", "disk", "Stored <- WithoutMatched"),
+        ("no-fence", "fence", "IsFenced <- Unchecked"),
+        ("fenced-leader-replies-early", "fence", "MayReply <- LeaderRepliesEarly"),
+        ("input-during-sync", "fence-commits", "TakesInput <- Unchecked"),
         ("speculative-small-superquorum", "speculative-three", "Superquorum <- SmallSuperquorum"),
         ("speculative-merge-without-minimum", "speculative-recovery", "Kept <- OnlySupported"),
     )
