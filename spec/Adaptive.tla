@@ -93,7 +93,7 @@ IsNormal(n) == n.lastNormalView = n.view
 Leads(r) == r = Leader(node[r].view)
 
 \* A replica replies to a query from the end of its log.
-\* Code: replication.reads.queries:Queries.on_query
+\* Code: replication.reads.queries:Queries.answer
 QueryReply(r, n) == [from |-> r, view |-> n.view, log |-> n.log, isMatched |-> n.matched = Len(n.log)]
 
 HasUnsynced(n, d) == HasDisk /\ n.log # d.log
@@ -144,7 +144,7 @@ IsCommit(M) == Cardinality(M) >= Majority
 \* Code: protocols.speculative.client:SpeculativeClient.on_message
 IsWrite(v, H, M) == IsFast(v, H) \/ IsSlow(M)
 
-\* Code: replication.clients.query_client:QueryCalls.on_reply
+\* Code: replication.clients.query_client:QueryCalls._decide
 IsRead(v, H, M) == IsFast(v, H) \/ (IsSlow(M) /\ Leader(v) \in M)
 
 Holders(v, log) == {r \in Replica : log \in held[v][r]}
@@ -157,6 +157,7 @@ CompletedIn(v) ==
 Completed == final \cup UNION {CompletedIn(v) : v \in View}
 
 \* From now on, each replica may reply to the query in every state; see Update.
+\* That includes a second reply to a query that the leader has relayed.
 \* Code: replication.clients.query_client:QueryCalls._send
 SendQuery ==
     /\ ~query.isSent
