@@ -64,7 +64,16 @@ def test_diagram_leaves_the_trace_unchanged(protocol, tmp_path):
     assert run([*command, str(tmp_path / "without")]) == 0
     assert run([*command, str(tmp_path / "with"), "--diagram", str(tmp_path / "run.svg")]) == 0
     assert (tmp_path / "with").read_bytes() == (tmp_path / "without").read_bytes()
-    assert {"client 1", "replica 0", "call A", "return A"} <= set(texts((tmp_path / "run.svg").read_bytes()))
+    assert {"client 1", "replica 0", "call C", "return C"} <= set(texts((tmp_path / "run.svg").read_bytes()))
+
+
+def test_command_of_the_manual_shows_the_fast_path_and_then_one_reconciliation(tmp_path):
+    [command] = re.findall(r"### See a run\s+stretto (.*?) run.svg", (PICTURES.parent / "lab/checking.md").read_text(), re.DOTALL)
+    assert run([*command.replace("\\", "").split(), str(tmp_path / "run.svg")]) == 0
+    shown = texts((tmp_path / "run.svg").read_bytes())
+    [new_view] = {text for text in shown if text.startswith("enter view")}
+    assert shown.index("return C") < shown.index("call D") < shown.index(new_view)
+    assert not any("open" in text for text in shown)
 
 
 def test_long_run_completes_and_its_diagram_says_that_it_is_cut(tmp_path, capsys, monkeypatch):

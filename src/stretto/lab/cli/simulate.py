@@ -159,7 +159,7 @@ def command(
 
 def _run_and_draw(simulation: Simulation, file: Path) -> SimulationResult:
     spec, world = simulation.spec, simulation.world
-    recorder = Recorder(world)
+    recorder = Recorder(world, skip_registration=True)
     result = simulation.run()
     names = {machine.address: f"client {index}" for index, machine in enumerate(simulation.clients)}
     names |= {spec.replicas + index: f"sequencer {index}" for index in range(spec.sequencers)}
@@ -171,7 +171,7 @@ def _run_and_draw(simulation: Simulation, file: Path) -> SimulationResult:
     with writing(file):
         file.write_text(picture, encoding="utf-8")
     if recorder.is_truncated:
-        echo(f"{file} shows only the first {MAX_STEPS} steps; for a whole run, try --operations 2 --sessions 2", err=True)
+        echo(f"{file} shows only the first {MAX_STEPS} steps; for a shorter run, try --operations 4 --sessions 2", err=True)
     return result
 
 

@@ -31,10 +31,16 @@ _OMITTED = frozenset(each.__name__ for each in (Bootstrap, BootstrapReply, CodeV
 
 
 class Recorder:
-    """Records the next `MAX_STEPS` steps in a world. A tracer that the world has already still gets every record."""
+    """Records the next `MAX_STEPS` steps in a world. A tracer that the world has already still gets every record.
 
-    def __init__(self, world: World) -> None:
+    With `skip_registration`, it starts over at the first call after every caller has had a result, and so has registered its session.
+    """
+
+    def __init__(self, world: World, *, skip_registration: bool = False) -> None:
         self.is_truncated = False
+        self._skips_registration = skip_registration
+        self._has_result: dict[int, bool] = {}
+        """By caller, from its first call on."""
         self._world = world
         self._steps: list[Step] = []
         self._latest: dict[Address, Step] = {}
@@ -72,7 +78,19 @@ class Recorder:
             self._inspect_replicas()
             self.is_truncated = len(self._steps) >= MAX_STEPS
         if not self.is_truncated:
+            if self._skips_registration:
+                self._follow_registration(record)
             self._record(record)
+
+    def _follow_registration(self, record: TraceRecord) -> None:
+        match record:
+            case Returned() if not record.error:
+                self._has_result[record.process] = True
+            case Called() if record.process not in self._has_result:
+                self._has_result[record.process] = False
+            case Called() if all(self._has_result.values()):
+                self._skips_registration = False
+                self._steps, self._latest, self._transmissions = [], {}, {}
 
     def _inspect_replicas(self) -> None:
         """Each step of a node begins with a record, so a change of its log belongs to the time of the previous record."""
