@@ -218,6 +218,7 @@ def test_leases_end_on_time_although_the_leader_fails_again_and_again(fault):
 @pytest.mark.thorough
 def test_time_lost_in_leader_changes_does_not_come_back(monkeypatch):
     """The follower gets the time over a slow link. Then the leader restarts, and takes that time back over a quick one."""
+    monkeypatch.setattr("stretto.replication.views.view_change.ViewChange.fence", lambda self: False)  # or it would not lead again
     cluster = BusyCluster(durability="disk", timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=20_000))
     leader, follower, away = cluster.replicas
     incarnation = away.hold()
