@@ -95,13 +95,19 @@ class Admission(Part):
         return self._slice_ns if self._has_timer else self._slice_ns // 4
 
     def charge(self, duration_ns: int) -> None:
-        """Count this time against the slice."""
+        """Count this time against the slice.
+
+        Twin in C: `charge` in `replication/_normal_case.c`. Set STRETTO_PURE=1 for an edit here to run every time.
+        """
         self.executed_ns += duration_ns
         if not self._has_timer and 4 * self.executed_ns > self._slice_ns:
             self._set_timer(NEXT_ITERATION_NS)
 
     def charge_query(self, duration_ns: int) -> None:
-        """Like `charge`, for work that no replica will have to replay."""
+        """Like `charge`, for work that no replica will have to replay.
+
+        Twin in C: `charge` in `replication/_normal_case.c`. Set STRETTO_PURE=1 for an edit here to run every time.
+        """
         self.query_ns += duration_ns
         self.charge(duration_ns)
 

@@ -59,7 +59,10 @@ class SpeculativeReplica(SpeculatingReplica):
     # Normal case
 
     def place(self, request: Request) -> None:
-        """Append a request to the log, and reply."""
+        """Append a request to the log, and reply.
+
+        Twin in C: `take_request` in `replication/_normal_case.c`. Set STRETTO_PURE=1 for an edit here to run every time.
+        """
         state = self.state
         results = state.append(request)
         log = state.log
@@ -69,7 +72,9 @@ class SpeculativeReplica(SpeculatingReplica):
         if log.last >= self.sync.next_sync_position:
             self.sync.on_sync_position()
 
-    def reply_template(self) -> ReplyTemplate:
+    def reply_template(self) -> ReplyTemplate | None:
+        if type(self) is not SpeculativeReplica:  # C would bypass the overrides of a subclass
+            return None
         return ReplyTemplate(SpeculativeReply, (False,), self.sync.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:

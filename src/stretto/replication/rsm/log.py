@@ -23,7 +23,10 @@ new_hash = blake2b(digest_size=HASH_BYTES).copy
 
 
 def chain(previous: bytes, request: Request) -> bytes:
-    """The hash at the position of `request`; `previous` is the hash before it. A request has one encoding, so the hash is canonical."""
+    """The hash at the position of `request`; `previous` is the hash before it. A request has one encoding, so the hash is canonical.
+
+    Twin in C: `chain` in `replication/_normal_case.c`. Set STRETTO_PURE=1 for an edit here to run every time.
+    """
     summary = new_hash()
     summary.update(previous + encode_entry(request))
     return summary.digest()
@@ -53,7 +56,10 @@ class Log:
         self._sizes: list[int] = [size]
 
     def append(self, request: Request) -> bytes:
-        """Append one entry and return its hash."""
+        """Append one entry and return its hash.
+
+        Twin in C: `append_and_answer` in `replication/_normal_case.c`. Set STRETTO_PURE=1 for an edit here to run every time.
+        """
         summary = new_hash()  # as `chain` does; written out, since a call for each request costs noticeable time
         encoded = encode_entry(request)
         summary.update(self.last_hash + encoded)
