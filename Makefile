@@ -22,7 +22,7 @@ QUICK := not thorough and (smoke or not processes)
 RELEASE := release and thorough
 MEMORY_TESTS := tests/runtime/test_memory_errors.py
 
-.PHONY: demo test test-thorough test-processes test-release test-extensions release-check lint docs coverage dist-check fuzz-bytes fuzz-http spec setup clean
+.PHONY: demo test test-thorough test-processes test-release test-extensions test-guest release-check lint docs coverage dist-check fuzz-bytes fuzz-http spec setup clean
 
 demo: $(BIN)/stretto
 	$(BIN)/stretto demo
@@ -43,6 +43,11 @@ test-release: setup
 # The C extensions under AddressSanitizer and UBSan, and a million calls that must leak nothing.
 test-extensions: setup
 	$(BIN)/python $(PYTEST) --thorough -m '$(RELEASE)' $(MEMORY_TESTS) $(OPTIONS)
+
+# Checks under a real kernel, in a guest machine. It needs root on Debian; docs/lab/checking.md has the details.
+test-guest: setup
+	tests/guest/build.sh
+	$(BIN)/python -m pytest --thorough --capture no --timeout 3600 --durations 0 tests/guest/checks.py $(OPTIONS)
 
 release-check:
 	.ci/run coverage test-release test-extensions

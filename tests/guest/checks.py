@@ -1,0 +1,56 @@
+"""The checks under a real kernel, which `make test-guest` runs. No other target collects this file."""
+
+from contextlib import closing
+from itertools import product
+
+import pytest
+from machine import Guest
+
+pytestmark = [pytest.mark.thorough, pytest.mark.processes, pytest.mark.release]
+
+FILE_SYSTEMS = ["ext4", "xfs"]
+CUTS = list(product(["writing", "checkpoint"], ["fast", "slow"]))
+
+
+@pytest.fixture
+def guest(tmp_path):
+    with closing(Guest(tmp_path)) as guest:
+        yield guest
+
+
+@pytest.mark.parametrize(("value_bytes", "replicas"), [(400, 1), (12_000, 3), (35_000, 1)])
+def test_nothing_is_killed_at_the_memory_limit(guest, value_bytes, replicas):
+    guest.run(f"memory.py {value_bytes} {replicas}")
+
+
+def lost_writes(guest, options):
+    """Cut the power in each way. Returns the number of acknowledged writes that the first boot with a loss lacks, or 0."""
+    acknowledged = 0
+    for cut in [*(f"--cut {moment} --path {path}" for moment, path in CUTS), ""]:
+        script = f"power.py {options} --acknowledged {acknowledged} {cut}"
+        print(script, flush=True)
+        with closing(guest.boot(script, systemd=False)) as lines:
+            for line in lines:
+                match line.split():
+                    case ["acknowledged", count]:
+                        acknowledged = int(count)
+                    case ["cut"]:
+                        guest.cut_power()
+                    case ["lost", count]:
+                        print(line)
+                        return int(count)
+                    case _:
+                        print(line, flush=True)
+    assert acknowledged
+    return 0
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_power_cuts_lose_no_acknowledged_write(guest, file_system):
+    assert lost_writes(guest, file_system) == 0
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_power_cuts_lose_writes_without_syncs(guest, file_system):
+    """The control: it shows that a cut drops the page cache, and that the check notices."""
+    assert lost_writes(guest, f"{file_system} --no-syncs") > 0
