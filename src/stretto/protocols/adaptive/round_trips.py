@@ -1,8 +1,8 @@
 """The share of requests that took one round trip, as `stretto status`, the dashboard and Prometheus show it.
 
-A request is *delayed* if it needed more: its position was repaired, its client retransmitted it, or
-the leader ordered it for another cause than the clients' placement. The leader counts log positions,
-so requests on the fast path cost nothing here. No decision of the protocol reads these counts.
+A request is *delayed* if it needed more: the leader ordered it on the slow path, its position was
+repaired, or its client retransmitted it. The leader counts log positions, so requests on the fast
+path cost nothing here. No decision of the protocol reads these counts.
 """
 
 from __future__ import annotations
