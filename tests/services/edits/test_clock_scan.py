@@ -1,6 +1,8 @@
 """The scan for clocks and randomness."""
 
+import re
 import warnings
+from pathlib import Path
 from textwrap import indent
 
 import pytest
@@ -137,3 +139,13 @@ def test_a_service_without_its_source_file_has_no_warning(sources):
     service = sources.load_from(root := sources.write(STORES_SECONDS))
     (root / "edited_app.py").unlink()
     assert clock_warnings(service) == ()
+
+
+def test_the_examples_get_no_warning(sources):
+    examples = Path(__file__).parents[3] / "examples"
+    texts = {file: file.read_text(encoding="utf-8") for file in examples.rglob("*.py")}
+    services = [(text, name) for text in texts.values() for name in re.findall(r"^class (\w+)\(.*Service\)", text, re.MULTILINE)]
+    assert services
+    previous = {"edited_v1.py": texts[examples / "upgrade" / "second" / "inventory_v1.py"]}
+    for text, name in services:
+        assert clock_warnings(sources.load(f"{text.replace('inventory_v1', 'edited_v1')}\nApp = {name}", previous)) == ()

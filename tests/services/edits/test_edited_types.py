@@ -1,6 +1,7 @@
 """Which edits of stored types are refused."""
 
 from dataclasses import make_dataclass
+from decimal import Decimal
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
@@ -67,6 +68,7 @@ Pair = NamedTuple("Pair", [("a", int), ("b", int)])  # noqa: UP014
 Color, Shifted = IntEnum("Color", "RED BLUE"), IntEnum("Color", "RED GREEN BLUE")
 Cat, Dog = model("Cat", "a", "b"), model("Dog", "a", "b")
 One, Two = struct("a", "b", tag=1), struct("a", "b", tag=2)
+Priced = struct("a", default=10, omit_defaults=True)
 Painted = struct("a", default=Color.BLUE, omit_defaults=True)
 
 
@@ -102,6 +104,7 @@ HARMLESS = {
     "omitted field": (Sparse, Sparse("b"), struct("a")),
     "default that nothing omits": (Sparse, Sparse("x", "y"), struct("a", "b", default="?")),
     "omitted member with another value": (Painted, Painted(), struct("a", default=Shifted.BLUE)),
+    "omitted number of another type": (Priced, Priced(), struct("a", default=Decimal("10.00"))),
     "field of another model": (Cat | Dog, Cat(b="y"), Cat | model("Dog", "a")),
     "field of another struct": (One | Two, One("x", "y"), One | struct("a", tag=2)),
 }

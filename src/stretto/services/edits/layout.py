@@ -6,6 +6,7 @@ a stored format: they may only gain fields at the end, with defaults.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -146,6 +147,6 @@ def _is_key(value: Any) -> bool:
 def _default_texts(default: Any) -> tuple[str, ...]:
     if isinstance(default, Enum):
         return str(default.name), repr(default.value)
-    if isinstance(default, float) and default.is_integer():
-        return (repr(int(default)),)
-    return (repr(default),) if isinstance(default, (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta)) else ()
+    if isinstance(default, float | Decimal):  # a field may change from one type of number to another
+        return (re.sub(r"\.0*$|(\.\d*[1-9])0+$", r"\1", str(default)),)
+    return (repr(default),) if isinstance(default, (NoneType, int, str, bytes, UUID, date, time, timedelta)) else ()

@@ -5,7 +5,7 @@ Two layouts show which values are at risk. Only such a value in the data is a lo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import pairwise, product
 from typing import Any, NamedTuple
 
@@ -142,10 +142,10 @@ def _keys_of(value: Any) -> Any:
     return range(len(value)) if isinstance(value, list | tuple) else (value,)
 
 
-def _values_at(value: Any, key: Key, shape: Shape) -> Iterable[Any]:
+def _values_at(value: Any, key: Key, shape: Shape) -> list[Any]:
     """The parts of a value that a key of `_Change.parts` stands for."""
     if isinstance(shape, Entries):
-        return iter(value.keys() if key == "keys" else value.values())
+        return list(value.keys() if key == "keys" else value.values())
     if isinstance(shape, Items) and len(shape.types) == 1:
-        return iter(value)
+        return list(value)
     return [value[key]] if key in _keys_of(value) else []

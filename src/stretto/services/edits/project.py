@@ -28,7 +28,8 @@ _PYC_HEADER_BYTES = 16
 
 
 class _Module(NamedTuple):
-    file: str | None
+    file: str
+    """Empty if it has none."""
     loader: Any
     search_path: Sequence[str]
     """Empty unless it is a package."""
@@ -75,7 +76,7 @@ class Project:
             seen.add(name)
             waiting.append(parent := name.rpartition(".")[0])
             module = _find(name)
-            if module is None or module.file is None or not self.has(name, module.file):
+            if module is None or not module.file or not self.has(name, module.file):
                 continue
             content = _read(module.file, module.loader)
             yield name, content
@@ -89,14 +90,14 @@ class Project:
 
 def _find(name: str) -> _Module | None:
     """Locate a module without running any code, even that of a lazily loaded one."""
-    if issubclass(type(module := sys.modules.get(name)), ModuleType):
-        names = object.__getattribute__(module, "__dict__")
-        return _Module(names.get("__file__"), names.get("__loader__"), names.get("__path__") or ())
-    parent, _, last = name.rpartition(".")
-    package = _find(parent) if parent else _Module(None, None, sys.path)
     with suppress(Exception):  # packages may install their own path objects and finders
+        if issubclass(type(module := sys.modules.get(name)), ModuleType):
+            names = object.__getattribute__(module, "__dict__")
+            return _Module(str(names.get("__file__") or ""), names.get("__loader__"), [*map(str, names.get("__path__", ()))])
+        parent, _, last = name.rpartition(".")
+        package = _find(parent) if parent else _Module("", None, sys.path)
         if package is not None and (spec := PathFinder.find_spec(last, package.search_path)):
-            return _Module(spec.origin, spec.loader, list(spec.submodule_search_locations or ()))
+            return _Module(spec.origin or "", spec.loader, list(spec.submodule_search_locations or ()))
     return None
 
 
