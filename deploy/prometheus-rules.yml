@@ -147,6 +147,24 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the state of a replica differs from that of the others; its log says where."
+      - alert: StrettoEditedReplay
+        expr: max by (job) (stretto_warning{kind="edited_replay"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: edited code has replayed logged calls, so data may have changed; stretto status names the methods."
+      - alert: StrettoDifferentCode
+        expr: max by (job) (stretto_warning{kind="different_code"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the replicas run different code for one version of the service; finish the rolling restart."
+      - alert: StrettoNondeterministicService
+        expr: max by (job) (stretto_warning{kind="nondeterministic_service"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: an operation of the service uses a clock or randomness; stretto status names the line."
       - alert: StrettoMutableAttribute
         expr: max by (job) (stretto_warning{kind="mutable_attribute"}) > 0
         for: 5m

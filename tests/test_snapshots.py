@@ -54,6 +54,7 @@ FOLLOWED = "what a checkpoint knows of the entries after it, and keeps while it 
 ARRIVED = "follows from the place up to which a checkpoint has come, or was read"
 CONSTANT = "never changes after the node was built, and is the same in all its states"
 
+USER_CODE = "counts only for a service whose code is edited, and that of a search never is"
 WITHIN_A_CALL = "empty between two calls"
 
 EPOCH = "changes only with the members, and all states that a search compares are of one epoch"
@@ -75,6 +76,8 @@ NOT_IN_SNAPSHOT = {
     "FailureDetector._began_ns": "counts only for a leader whose disk is full, and disks of a search never are",
     **dict.fromkeys(("FailureDetector._behind_at", "FailureDetector._behind_ns"), "counts only for subscribers, and a search has none"),
     "fastpaxos.FastPath.collisions": STATISTIC,
+    **{f"EditCheck.{name}": USER_CODE for name in ("was_stopped_cleanly", "peer_leaving_ns", "_has_begun", "_stored", "_replayed")},
+    "StateTransfer._withheld_ns": USER_CODE,
     "Group.ignored": STATISTIC,
     "StateTransfer.repairs": STATISTIC,
     "StateTransfer.asked_again": STATISTIC,

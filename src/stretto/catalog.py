@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.model import Model
 from stretto.core.protocol import ProtocolDefinition
 from stretto.core.state_machine import StateMachine
+from stretto.core.user_code import UserCode
 
 _PROTOCOLS = {
     "adaptive": "stretto.protocols.adaptive:ADAPTIVE",
@@ -190,6 +192,18 @@ def service(name: str) -> Callable[[], StateMachine]:
     except Exception as error:
         raise ConfigurationError(f"{name} cannot be replicated: {type(error).__name__}: {error}", key="service") from error
     return factory
+
+
+def user_code(name: str) -> UserCode | None:
+    """The code of a user's service, which `service` has accepted; None for a built-in one or a plain state machine."""
+    from stretto.services.edits.project import user_modules
+    from stretto.services.service import ServiceMachine
+
+    found = service_class(name)
+    if not (_is_service(found) and user_modules(found)):
+        return None
+    with warnings.catch_warnings(action="ignore"):  # `service` has given them
+        return ServiceMachine(found).user_code
 
 
 def next_release(name: str) -> Callable[[], StateMachine] | None:

@@ -195,9 +195,11 @@ def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = 
 
     import msgspec
 
-    from stretto.catalog import protocol_of_data
+    from stretto.catalog import protocol_of_data, user_code
     from stretto.core.protocol import Backup
+    from stretto.core.user_code import LossyEdit
     from stretto.moved import names_of
+    from stretto.replication.rsm.layout_check import refusing_losses
     from stretto.storage.backup import check, read_records
 
     header = check(file)
@@ -211,7 +213,11 @@ def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = 
         description += (
             f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
         )
-    if calls := _count_calls(read_records(file, types)):
+    try:
+        calls = _count_calls(refusing_losses(user_code(config.service), read_records(file, types)))
+    except LossyEdit as error:
+        raise ConfigurationError(str(error), file=file) from None
+    if calls:
         warning = (
             f"the restore executes {calls:,} logged call{'' if calls == 1 else 's'} again, with effects that may differ if another"
             " release made the backup; see 'Calls that replay differently' in docs/upgrading.md"

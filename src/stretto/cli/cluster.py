@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import warnings
 from contextlib import suppress
 from functools import partial
@@ -102,7 +103,9 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 
     Replicas that died recover from the others. With durability "disk", every replica restarts from its data.
     """
+    from stretto.catalog import user_code
     from stretto.cli.backup import backup_for
+    from stretto.cli.cluster_edits import edit_warnings
     from stretto.runtime.local.cluster import LocalCluster
 
     cluster = LocalCluster(directory)
@@ -115,6 +118,9 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
         cluster.await_running(log)
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
+    if (code := user_code(cluster.config.service)) is not None:
+        for text in edit_warnings(cluster, code):
+            log(f"warning: {text}")
     if others := cluster.with_another_durability():
         advice = f"stop them {IN_TURN}, and start each with this command"
         if cluster.config.n == 1:
@@ -127,14 +133,18 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 def down(directory: Path) -> None:
     """Stop all replicas and sequencers. State in memory is lost; logs, configuration and data on disk stay."""
     from stretto.runtime.local.cluster import LocalCluster
+    from stretto.runtime.server.final_checkpoint import has_left_calls
 
-    cluster = LocalCluster(directory)
+    cluster, began_s = LocalCluster(directory), time.time()
     with progress_line(start="waiting for the replicas to stop"):
         ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
     echo(f"{_count(ended)} ended" if ended else "no replica was stopped" if others else "no replica was running")
     for line in others:
         echo(line, err=True)
+    if left := [cluster.name(index) for index in range(cluster.config.n) if has_left_calls(cluster.logs[index], began_s)]:
+        advice = "if you edit their methods, first stop the clients, and run up and down once more with the old code"
+        echo(f"warning: calls remain in the log of {', '.join(left)}, and the next start executes them again; {advice}", err=True)
 
 
 @command.command()

@@ -47,10 +47,11 @@ def command(
     if owns_process and config_file.is_file():  # a pipe cannot be read again
         adopt_hash_seed(config.name)  # before the slow imports
 
-    from stretto.catalog import protocol_for, service
+    from stretto.catalog import protocol_for, service, user_code
     from stretto.cli.backup import backup_reader
     from stretto.cli.old_data import convert
     from stretto.replication.recovery.stale_disk import OTHER_CLUSTER
+    from stretto.replication.rsm.layout_check import refusing_losses
     from stretto.runtime.server.replica import run_replica
 
     if (index is None) is (at is None):
@@ -64,11 +65,12 @@ def command(
     try:
         definition = protocol_for(config)
         machine = service(config.service)
+        check = partial(refusing_losses, user_code(config.service))
         backup = None if restore is None else backup_reader(config, restore)
         host_port = at if index is None else config.places[index]
         assert host_port is not None
         was_converted = data is not None and host_port in config.places and convert(data, config, config.places.index(host_port))
-        run = partial(run_replica, definition, config, host_port, machine, data=data, log=log, file=config_file, backup=backup)
+        run = partial(run_replica, definition, config, host_port, machine, data=data, log=log, file=config_file, backup=backup, check=check)
         try:
             run(bootstrap=bootstrap, repair=repair)
         except StrettoError as error:

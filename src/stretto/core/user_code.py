@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from typing import Protocol, runtime_checkable
 
 import msgspec
+
+from stretto.core.node import Replica
 
 
 class LossyEdit(msgspec.DecodeError):
@@ -35,6 +38,34 @@ class UserCode(ABC):
     @abstractmethod
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         """A function that takes each chunk of a state with this layout, and raises LossyEdit; None if no data is at risk."""
+
+
+class EditRisks(Protocol):
+    """What a replica tells its host about logged calls, which edited code may execute with other effects."""
+
+    fingerprint: str
+    """That of the `UserCode`; empty if there is none."""
+    was_stopped_cleanly: bool
+    """Whether the replayed records ended with a final checkpoint and the calls that were in flight then."""
+    peer_leaving_ns: int | None
+    """When another replica last announced its shutdown."""
+
+    def edited_methods(self) -> list[str]:
+        """The methods whose calls this start has replayed, if other code executed them before."""
+
+    def uncommitted_methods(self) -> list[str]:
+        """The methods whose calls a final checkpoint would leave in the log."""
+
+
+@runtime_checkable
+class EditableReplica(Replica, Protocol):
+    """A replica that is built on the shared core."""
+
+    @property
+    def edit_check(self) -> EditRisks: ...
+
+    def refuse_requests(self) -> None:
+        """Take no further request from clients, but keep voting, so that the whole log can commit."""
 
 
 def user_code_of(machine: object) -> UserCode | None:

@@ -74,6 +74,8 @@ class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
     digest: int
     history: EventHistory | None = None
     """Only after a final checkpoint, which replaces the entries whose replay would rebuild the events."""
+    fingerprint: str = ""
+    """Of the code that has executed the log, after a checkpoint and after an edit; see `stretto.replication.recovery.edit_check`."""
 
 
 RECORDS: tuple[type[Message], ...] = (

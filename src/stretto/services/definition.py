@@ -128,7 +128,7 @@ class Service:
     `errors` lists the subclasses of ApplicationError that clients get as themselves; of their attributes, only the text reaches the
     client.
 
-    `version` is the version of this code, counted from 1. Every change of what an operation does needs a new version, which names the
+    `version` is the version of this code, counted from 1. Changing an operation while it is being called needs a new version, with the
     unchanged old class as `previous`. Replicas run that class until all of them have the new one. A `previous` that is no service class of
     a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
     which is the active version inside an operation.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -21,6 +21,9 @@ from stretto.storage.contents import FIRST_GENERATION, File, checkpoint_name, fr
 from stretto.storage.files import Corrupt, Files, ReadableFiles, StorageFailure
 from stretto.storage.format import CHECKPOINT, HEADER_BYTES, SEGMENT, Codec, Frame, Header, Identity, file_seed, mark
 from stretto.storage.stream import Aborted, RecordStream
+
+RecordCheck: TypeAlias = Callable[[Iterable[Message]], Iterable[Message]]
+"""Passes on the records of a directory that is being opened. If it raises, no file changes."""
 
 _END_BITS = 40
 """The width of the segment offset within `Store.written`, in bits."""
@@ -185,7 +188,12 @@ class Store:
     """
 
     def __init__(
-        self, files: Files, identity: Identity, record_types: Sequence[type[Message]], previous_cluster: bytes | None = None
+        self,
+        files: Files,
+        identity: Identity,
+        record_types: Sequence[type[Message]],
+        previous_cluster: bytes | None = None,
+        check: RecordCheck = iter,
     ) -> None:
         self._files = files
         self._identity = identity
@@ -206,7 +214,7 @@ class Store:
         contents = read_contents(files)
         for file in contents:
             self._check_owner(file)
-        self.records: Sequence[Any] = self._begin(contents)
+        self.records: Sequence[Any] = self._begin(contents, check)
 
     def _check_owner(self, file: File) -> None:
         found, own = file.header.identity, self._identity
@@ -220,12 +228,12 @@ class Store:
             reason += f". {MOVED_SERVICE}"
         raise ConfigurationError(reason, file=f"{self._files.place}/{file.name}")
 
-    def _begin(self, contents: list[File]) -> Sequence[Any]:
+    def _begin(self, contents: list[File], check: RecordCheck) -> Sequence[Any]:
         """Write the content that was read into new files, and return its records.
 
         Starts without any record use no new generation, which would supersede data that is put back later.
         """
-        records: Iterable[Any] = _each_record(self._codec, self._files, contents)
+        records: Iterable[Any] = check(_each_record(self._codec, self._files, contents))
         if sum(file.end for file in contents) <= _MAX_DECODED_BYTES:
             records = list(records)
             if not records and len(contents) <= 1:

@@ -200,7 +200,7 @@ def test_an_observer_learns_of_other_members_from_a_checkpoint(later):
     port.succeed = reported.append
     node = following(port)
     for chunk in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk), bytes(16)))
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk)[:7], bytes(16)))
     assert (node.state.committed > 1, reported) == (True, [later] if later else [])
 
 
@@ -259,7 +259,7 @@ def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
     node = following(RecordingPort(OWN))
     node.reads.on_message(OWN + 3, Subscribe(1, 0, ("orders",)))
     for chunk in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk), bytes(16)))
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(chunk)[:7], bytes(16)))
     assert [message.last for _, message in node.reads._port.sent] == [0, None]
 
 

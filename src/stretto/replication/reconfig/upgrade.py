@@ -156,8 +156,8 @@ class Versions(Part):
         ours, other = (min(lines, default="nothing")[:_SHOWN] for lines in (here - there, there - here))
         return (
             f"this replica's code differs from that of others, though it is the same version, {own.version}, of the service: it has"
-            f" {ours}, where they have {other}. Every change of a service needs a new `version`, and the unchanged old class as"
-            " `previous`"
+            f" {ours}, where they have {other}. In a rolling restart, such a change needs a new `version`, and the unchanged old class as"
+            " `previous`. Replicas with a disk may instead all stop, and start with the new code"
         )
 
     # Changing the configuration

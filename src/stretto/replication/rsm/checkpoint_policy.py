@@ -80,6 +80,7 @@ class Checkpoints:
         "has_work",
         "horizon",
         "kept_after",
+        "layout",
         "longest_pause_ns",
         "max_replaced",
         "newest",
@@ -108,6 +109,8 @@ class Checkpoints:
         """A peer that lacks this position catches up faster by a checkpoint; see `stretto.replication.recovery.replay_limit`."""
         self.longest_pause_ns = 0
         self.clock: Callable[[], int] = int
+        self.layout: Callable[[int], bytes] | None = None
+        """Gives the `StoredChunk.layout` for a version of the service."""
         self.effects = effects
         self._operations = operations
         self._bytes_per_operation = bytes_per_operation
@@ -230,7 +233,8 @@ class Checkpoints:
         self._measure_pause(began_ns)
         if not data:
             return None
-        return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data)
+        layout = b"" if place or self.layout is None else self.layout(checkpoint.head.configuration.version)
+        return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data, layout=layout)
 
     def pieces(self, *, saves_memory: bool = False) -> Iterator[StoredChunk]:
         """Yield all chunks of the newest checkpoint, if there is one."""

@@ -130,6 +130,12 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The replicas whose state is known to differ from that of a majority."""
     unequal: tuple[int, ...] = ()
     """The replicas whose checkpoint differs from its own."""
+    fingerprint: str = ""
+    """Of the service's files; empty for a built-in service."""
+    clock_warnings: tuple[str, ...] = ()
+    """The uses of clocks and randomness in those files."""
+    edited_replay: str = ""
+    """The warning that edited code has replayed its log."""
     mutable_attributes: tuple[str, ...] = ()
     """The service's attributes whose changes a restart loses."""
     hash_probe: int | None = None

@@ -1,0 +1,57 @@
+"""The edit check: finds the logged calls that a start has executed with other code than before.
+
+Their results are the same, or the replay check would stop the replica, but their writes may differ. This check never refuses: most edits
+are harmless, and a cluster must return from a power failure by itself.
+"""
+
+from __future__ import annotations
+
+from stretto.core.node import Address, Message
+from stretto.core.state_machine import name_in
+from stretto.replication.messages import Request, StoredChunk
+from stretto.replication.part import Part, Shared
+from stretto.replication.records import Outcome
+
+
+class EditCheck(Part):
+    """The part that stores the code's fingerprint with the log; see `stretto.core.user_code.EditRisks`."""
+
+    def __init__(self, shared: Shared) -> None:
+        super().__init__(shared)
+        self._code = self.state.user_code
+        self.fingerprint = "" if self._code is None else self._code.fingerprint
+        self.was_stopped_cleanly = False
+        self.peer_leaving_ns: int | None = None
+        self._has_begun = False
+        self._stored = ""  # the last fingerprint that this start found on the disk; release 0.3 stores none
+        self._replayed: set[str] = set()  # the operations since the last checkpoint
+
+    def edited_methods(self) -> list[str]:
+        return [] if self._stored in ("", self.fingerprint) else sorted(self._replayed)
+
+    def uncommitted_methods(self) -> list[str]:
+        return sorted({name for request in self.state.log.entries(self.state.committed + 1) for name in self._methods_in(request)})
+
+    def _methods_in(self, request: Request) -> frozenset[str]:
+        if self._code is None:
+            return frozenset()
+        return self._code.editable_operations(self.state.configuration.version).intersection(map(name_in, request.operations))
+
+    def replay(self, record: Message) -> None:
+        if isinstance(record, Request):
+            self._replayed |= self._methods_in(record)
+            self.was_stopped_cleanly = False
+        elif isinstance(record, StoredChunk):
+            self._replayed.clear()
+        elif isinstance(record, Outcome) and record.fingerprint:
+            self._stored, self.was_stopped_cleanly = record.fingerprint, record.history is not None
+
+    def begin_view(self) -> None:
+        """See `Part`. Store the fingerprint before the first call. A start that never serves leaves the old one."""
+        if self.port.durable and not self._has_begun and self._stored != self.fingerprint:
+            self.port.persist(Outcome(self.state.outcome_at(self.state.committed), None, self.fingerprint))
+        self._has_begun = True
+
+    def on_ended(self, member: Address) -> None:
+        if member < self.group.n and self.group.exited.get(member, 0) > self.port.now_ns:  # it still serves
+            self.peer_leaving_ns = self.port.now_ns

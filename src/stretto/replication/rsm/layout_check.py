@@ -1,0 +1,49 @@
+"""The layout check: edited code must not load a checkpoint of which it would lose data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from stretto.core.node import Message
+from stretto.core.user_code import LossyEdit, UserCode
+from stretto.replication.messages import StoredChunk
+from stretto.replication.rsm.checkpoint import Assembly
+
+
+class LayoutCheck:
+    """Takes the chunks of checkpoints in order. It reads their data only if an edit has put some at risk."""
+
+    def __init__(self, code: UserCode) -> None:
+        self._code = code
+        self._check: Callable[[bytes], None] | None = None
+        self._assembly = Assembly()
+
+    def add(self, chunk: StoredChunk) -> None:
+        """Raises LossyEdit, or another msgspec.DecodeError if the chunk is malformed."""
+        if not chunk.place:
+            self._check, self._assembly = self._code.loss_check(chunk.layout), Assembly()
+        if self._check is not None and (segment := self._assembly.add(chunk.data, chunk.following)) and segment.machine:
+            self._check(segment.machine)
+
+
+def refusing_losses(code: UserCode | None, records: Iterable[Message]) -> Iterator[Message]:
+    """Yield stored records. Then raise LossyEdit if this code would lose data of their last complete checkpoint."""
+    if code is None:
+        yield from records
+        return
+    check = LayoutCheck(code)
+    in_current: LossyEdit | None = None
+    in_complete: LossyEdit | None = None
+    for record in records:
+        if isinstance(record, StoredChunk):
+            if not record.place or in_current is None:
+                try:
+                    check.add(record)
+                    in_current = None
+                except LossyEdit as loss:
+                    in_current = loss
+            if record.following is None:
+                in_complete = in_current
+        yield record
+    if in_complete is not None:
+        raise in_complete

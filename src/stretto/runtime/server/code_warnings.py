@@ -1,0 +1,24 @@
+"""The warnings about a user's service at a replica's start."""
+
+from __future__ import annotations
+
+from stretto.core.node import Node
+from stretto.core.user_code import EditableReplica, user_code_of
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.server.lifecycle import logger
+
+
+def warn_of_code(node: Node, disk: Disk | None) -> None:
+    """Log the service's clocks. If edited code has replayed calls, keep the old files; so the node must not have been started yet."""
+    if not isinstance(node, EditableReplica) or (code := user_code_of(node.state.machine)) is None:
+        return
+    for text in code.clock_warnings():
+        logger.warning("nondeterministic service", extra={"details": {"reason": text}})
+    if disk is None or not (methods := node.edit_check.edited_methods()):
+        return
+    if node.edit_check.was_stopped_cleanly:  # as in each rolling restart under load, whichever method was edited
+        reason = "these calls were in flight at the last stop; if their methods were edited, their data may differ between replicas"
+    else:
+        disk.before_edit.keep(methods)
+        reason = disk.before_edit.warning()
+    logger.warning("edited code replayed calls", extra={"details": {"methods": methods, "reason": reason}})

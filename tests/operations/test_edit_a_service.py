@@ -1,0 +1,224 @@
+"""An edited service on real processes: what the commands say, and what happens to the data."""
+
+import errno
+import os
+import re
+import shutil
+import signal
+import sys
+
+import pytest
+
+import forks
+from hosting import patient
+from stretto.catalog import protocol_names
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.net.ports import free_ports
+from support.edited_services import BOOKINGS, RENAMED, WITH_FEE
+from waiting import wait_for
+
+pytestmark = pytest.mark.processes
+
+DISK = "--durability disk"
+SINGLE = f"--replicas 1 {DISK}"
+WRITER = """
+import itertools, edited_app, stretto
+service = stretto.connect("cluster.toml").service(edited_app.App)
+for key in itertools.count(2):
+    service.charge(key, 100)
+    print(key, flush=True)
+"""
+
+
+class Project:
+    """A directory with a service and its cluster."""
+
+    def __init__(self, directory):
+        self.directory = directory
+
+    @property
+    def cluster(self):
+        return LocalCluster(self.directory)
+
+    def start(self, options="", source=BOOKINGS):
+        self.edit(source)
+        self.run(f"cluster init --service edited_app:App {options}")
+        self.cluster.file.write_text(patient(self.cluster.config).to_toml())
+        self.run("cluster up")
+        self.run("call charge 1 100")
+
+    def edit(self, source):
+        (self.directory / "edited_app.py").write_text(source)
+
+    def run(self, command, status=0):
+        """The output and the errors of a command, as one line."""
+        found, *texts = forks.outcome(command.split(), self.directory)
+        assert found == status, texts
+        return " ".join(" ".join(texts).split())
+
+    def crash(self):
+        for pid_file in self.cluster.pid_files:
+            pid_file.signal(signal.SIGKILL)
+        assert all(pid_file.wait(60) for pid_file in self.cluster.pid_files)
+
+    def data_files(self):
+        return {file: file.read_bytes() for file in self.directory.glob("*.data/*")}
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)  # Python would overlook an edit of equal size within a second
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    yield Project(tmp_path)
+    LocalCluster(tmp_path).stop()
+
+
+def test_a_renamed_field_is_refused_without_changing_a_file_until_the_loss_is_accepted(project, monkeypatch):
+    project.start(SINGLE)
+    project.run("cluster down")
+    before = project.data_files()
+    project.edit(RENAMED)
+    refusal = project.run("replica --index 0 --data replica-0.data", status=2)
+    assert "Booking.receipt would be lost" in refusal
+    assert project.data_files() == before
+
+    with monkeypatch.context() as patch:
+        patch.setenv(*re.search(r"(STRETTO_ACCEPT_EDIT)=(\w+)", refusal).groups())
+        project.run("cluster up")
+    wait_for(lambda: project.cluster.status()[0]["metrics"]["compacted"], "the new layout is stored")
+    project.crash()
+    project.run("cluster up")
+    assert project.run("call total 1") == "100"
+
+
+def test_a_lossy_restore_is_refused_before_any_replica_starts(project):
+    project.start("--replicas 1")
+    project.run("backup make saved")
+    project.run("cluster down")
+    log = project.cluster.logs[0].read_bytes()
+    project.edit(RENAMED)
+    assert "saved: an edit of App would lose data" in project.run("cluster up --restore saved", status=2)
+    assert project.cluster.logs[0].read_bytes() == log
+
+
+def test_an_edited_replay_warns_until_the_old_files_are_deleted_and_they_restore_the_data(project):
+    project.start(DISK)
+    project.crash()
+    project.edit(WITH_FEE)
+    assert "edited code has replayed calls of charge" in project.run("cluster up")
+    project.run("cluster down")
+    project.run("cluster up")
+    assert project.run("call total 1") == "105"
+    assert "replayed calls of charge" in project.run("status")
+
+    kept = list(project.directory.glob("*.data/before-edit"))
+    project.run(f"backup rescue {' '.join(map(str, kept))} saved")
+    for directory in kept:
+        shutil.rmtree(directory)
+    assert "charge" not in project.run("status")
+
+    project.run("cluster down")
+    for directory in project.cluster.data:
+        shutil.rmtree(directory)
+    project.edit(BOOKINGS)
+    project.run("cluster up --restore saved")
+    assert project.run("call total 1") == "100"
+
+
+@pytest.mark.parametrize(("function", "number"), [("os.link", errno.EPERM), ("shutil.copy", errno.ENOSPC)])
+def test_a_replica_starts_and_says_so_if_it_cannot_keep_the_old_files(project, function, number):
+    project.start(SINGLE)
+    project.crash()
+    project.edit(f"{BOOKINGS}\nimport os, shutil\ndef fail(*_): raise OSError({number}, os.strerror({number}))\n{function} = fail")
+    said = f"could not be kept ({os.strerror(number)})"
+    assert said in project.run("cluster up")
+    assert said in project.run("status")
+    assert project.run("call total 1") == "100"
+    assert list(project.directory.glob("*.data/before-edit*")) == []
+
+
+@pytest.mark.parametrize(
+    "protocol", [pytest.param(each, marks=() if each == "adaptive" else pytest.mark.release) for each in protocol_names()]
+)
+@pytest.mark.thorough
+def test_down_under_calls_leaves_none_for_edited_code(project, start_python, protocol):
+    project.start(f"{SINGLE if protocol == 'unreplicated' else DISK} --protocol {protocol}")
+    writer = start_python("-c", WRITER, cwd=project.directory)
+    acknowledged = [writer.stdout.readline() for _ in range(20)]
+    assert "warning" not in project.run("cluster down")
+    writer.kill()
+    acknowledged += writer.stdout
+    project.edit(WITH_FEE)
+    project.run("cluster up")
+    assert project.run(f"call total {acknowledged[-1]}") == "100"
+    assert not any("edited code" in log.read_text() for log in project.cluster.logs)
+
+
+def test_down_says_when_calls_remain_in_the_log(project, start_python):
+    project.start(f"{DISK} --protocol multipaxos")
+    cluster = project.cluster
+    assert start_python("-c", WRITER, cwd=project.directory).stdout.readline()
+    leader = cluster.status()[0]["metrics"]["leader"]
+    for index in {0, 1, 2} - {leader}:
+        cluster.kill(index)
+    wait_for(lambda: cluster.status()[leader]["metrics"]["awaited_s"], "a call cannot commit")
+    assert f"calls remain in the log of replica {leader}," in project.run("cluster down")
+    assert "warning" not in project.run("cluster down")
+
+
+def test_up_and_calls_and_status_say_that_replicas_run_other_code(project):
+    project.start()
+    assert "warning" not in project.run("cluster up")
+    project.edit(BOOKINGS.replace("def total", "def price"))
+    assert re.search("replicas 0, 1, 2 still run other code.*down loses the data", project.run("cluster up"))
+    assert re.search("the replicas lack App.price.*restart them", project.run("call price 1", status=1))
+
+    project.edit(WITH_FEE)
+    for index in range(3):
+        project.cluster.end(index)
+        assert ("other code" in project.run("cluster up")) is (index < 2)
+        assert ("different code" in project.run("status")) is (index < 2)
+    assert project.run("call total 1") == "100"
+
+
+def test_status_and_the_log_name_a_stored_clock(project):
+    project.start("--replicas 1", BOOKINGS.replace("price + 0", "int(time.time())"))
+    for text in project.run("status"), project.cluster.logs[0].read_text():
+        assert "App.charge: time.time() at edited_app.py:14" in text
+
+
+def start_observer(project, start_stretto, address=None):
+    address = address or f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
+    return address, start_stretto("replica", "--at", address, "--data", "new.data", cwd=project.directory)
+
+
+def test_an_observer_with_an_edit_copies_the_state_unless_it_would_lose_data(project, start_stretto):
+    project.start("--replicas 1")
+    project.edit(WITH_FEE)
+    address, observer = start_observer(project, start_stretto)
+    wait_for(lambda: forks.outcome(["backup", "make", "--from", address, "saved"], project.directory)[0] == 0, "the observer serves")
+    assert '"total":100' in project.run("backup dump saved")
+    observer.terminate()
+    observer.communicate(timeout=60)
+
+    project.edit(RENAMED)
+    assert "Booking.receipt would be lost" in start_observer(project, start_stretto)[1].communicate(timeout=60)[1]
+
+
+def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(project, start_stretto):
+    project.start(DISK)
+    project.edit(WITH_FEE)
+    address, member = start_observer(project, start_stretto)
+    wait_for(lambda: address in project.run("member list"), "the new replica is joining")
+    project.run(f"member replace 127.0.0.1:{project.cluster.config.replicas[2].port} {address}")
+    project.run("call charge 2 100")
+    wait_for(lambda: any(b"charge\x02" in log.read_bytes() for log in project.directory.glob("new.data/*.seg")), "it has the call")
+
+    member.kill()
+    member.wait()
+    project.edit(BOOKINGS)
+    start_observer(project, start_stretto, address)
+    wait_for((project.directory / "new.data" / "before-edit").exists, "the old files are kept")
+    project.run("backup rescue new.data/before-edit saved")
+    project.edit(WITH_FEE)
+    assert re.findall(r'"total":(\d+)', project.run("backup dump saved")) == ["100", "105"]

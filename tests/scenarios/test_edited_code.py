@@ -1,0 +1,136 @@
+"""Replicas that restart with an edited service."""
+
+import msgspec
+import pytest
+
+from stretto import catalog
+from stretto.core.config import Limits
+from stretto.core.user_code import LossyEdit
+from stretto.replication.messages import CheckpointChunk, Entries, Fetch, StoredChunk
+from stretto.replication.rsm.layout_check import refusing_losses
+from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.testing import Stage
+from support.edited_services import BOOKINGS, RENAMED, WITH_FEE
+
+SETTLED_NS = 200_000_000
+PROTOCOLS = catalog.protocol_names()
+REPLICATED = [name for name in PROTOCOLS if name != "unreplicated"]
+
+
+class Cluster(Stage):
+    """A cluster that has charged 100. Replicas start with the present `service`."""
+
+    def __init__(self, service, protocol="adaptive", **options):
+        self.service = service
+        super().__init__(catalog.protocol(protocol), 3 if protocol in REPLICATED else 1, lambda: ServiceMachine(self.service), **options)
+        self.run(SETTLED_NS)
+        self.caller = self.client()
+        self.charge(1)
+        self.run(SETTLED_NS)
+
+    def charge(self, key):
+        self.call(self.caller, ServiceCodec(self.service).encode("charge", (key, 100)))
+        self.settle()
+
+    def restart_with(self, service, *indices, is_clean=False):
+        self.service, indices = service, indices or range(self.config.n)
+        for index in indices:
+            self.crash(index)
+            if is_clean:
+                self.ports[index].records = list(self.replicas[index].final_records())
+        for index in indices:
+            self.restart(index)
+        self.run(SETTLED_NS)
+
+    def totals(self):
+        return {replica.state.machine.service.bookings[1].total for replica in self.replicas}
+
+    def edited_methods(self):
+        return {name for replica in self.replicas for name in replica.edit_check.edited_methods()}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_only_the_first_start_with_an_edit_names_the_replayed_methods(sources, protocol):
+    cluster = Cluster(sources.load(BOOKINGS), protocol, durable=True)
+    for source, total, methods in [(BOOKINGS, 100, set()), (WITH_FEE, 105, {"charge"}), (WITH_FEE, 105, set())]:
+        cluster.restart_with(sources.load(source))
+        assert (cluster.totals(), cluster.edited_methods()) == ({total}, methods)
+
+
+def test_a_final_checkpoint_keeps_the_data_and_the_fingerprint(sources):
+    cluster = Cluster(sources.load(BOOKINGS), durable=True)
+    cluster.restart_with(cluster.service, is_clean=True)
+    cluster.charge(2)
+    cluster.run(SETTLED_NS)
+    cluster.restart_with(sources.load(WITH_FEE))
+    assert (cluster.totals(), cluster.edited_methods()) == ({100}, {"charge"})
+    assert not cluster.replicas[0].edit_check.was_stopped_cleanly
+    cluster.restart_with(sources.load(BOOKINGS), is_clean=True)
+    assert cluster.edited_methods() == set()
+
+
+def test_calls_that_the_previous_class_replays_are_not_named(sources):
+    cluster = Cluster(sources.load(BOOKINGS), durable=True)
+    second = "import edited_v1\n" + WITH_FEE.replace("Service):", "Service):\n    version, previous = 2, edited_v1.App")
+    cluster.restart_with(sources.load(second, {"edited_v1.py": BOOKINGS}))
+    assert (cluster.totals(), cluster.edited_methods()) == ({100}, set())
+
+
+def test_refusing_requests_closes_the_normal_case_and_lets_the_log_commit(sources):
+    cluster = Cluster(sources.load(BOOKINGS), durable=True)
+    for key in (2, 3, 4):
+        cluster.charge(key)
+    for replica in cluster.replicas:
+        assert replica.edit_check.uncommitted_methods() == ["charge"]
+        replica.refuse_requests()
+    cluster.charge(5)
+    cluster.run(SETTLED_NS)
+    for replica in cluster.replicas:
+        assert (len(replica.state.machine.service.bookings), replica.edit_check.uncommitted_methods()) == (4, [])
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("protocol", REPLICATED)
+def test_a_rolling_restart_in_memory_keeps_the_data_of_an_edited_method(sources, protocol):
+    cluster = Cluster(sources.load(BOOKINGS), protocol)
+    for index in range(3):
+        cluster.restart_with(sources.load(WITH_FEE), index)
+        assert cluster.totals() == {100}
+
+
+def test_a_replica_with_other_code_gets_entries_only_if_no_checkpoint_commits_in_time(sources):
+    cluster = Cluster(sources.load(BOOKINGS))
+    cluster.charge(2)
+    fetch = Fetch(1, cluster.replicas[0].state.committed, fingerprint="other")
+    for pause_ns, replies in [(0, 0), (SETTLED_NS, 0), (5 * SETTLED_NS, 1)]:
+        cluster.now_ns += pause_ns
+        cluster.replicas[0].on_message(2, fetch)
+        assert len(cluster.waiting(Entries, CheckpointChunk)) == replies
+
+
+def test_a_replica_refuses_a_peers_checkpoint_of_which_it_would_lose_a_field(sources):
+    cluster = Cluster(sources.load(BOOKINGS))
+    cluster.restart_with(sources.load(RENAMED), 2)
+    assert cluster.ports[2].stopped.startswith("an edit of App would lose data: in the container bookings, the stored field Booking.rec")
+
+
+def test_a_layout_above_max_transfer_bytes_is_stored_but_not_sent(sources):
+    wide = BOOKINGS.replace("Booking", "Booking" * 300)
+    cluster = Cluster(sources.load(wide), limits=Limits(max_transfer_bytes=2_048))
+    cluster.service, sent = sources.load(wide.replace("price + 0", "price + 5")), []
+    cluster.crash(2)
+    cluster.restart(2)
+    cluster.run(SETTLED_NS, keep=lambda flight: not sent.append(flight.message))
+    assert cluster.totals() == {100}
+    assert max(len(msgspec.msgpack.encode(message)) for message in sent if isinstance(message, CheckpointChunk)) <= 2_048
+
+    code = ServiceMachine(sources.load(wide.replace("receipt", "invoice"))).user_code
+    with pytest.raises(LossyEdit, match="receipt"):
+        list(refusing_losses(code, cluster.replicas[2].final_records()))
+
+
+def test_a_checkpoint_of_an_earlier_release_has_no_layout_and_loads(sources):
+    chunks = [each for each in Cluster(sources.load(BOOKINGS)).replicas[0].final_records() if isinstance(each, StoredChunk)]
+    old = [StoredChunk(*msgspec.structs.astuple(chunk)[:7]) for chunk in chunks]
+    assert list(refusing_losses(ServiceMachine(sources.load(RENAMED)).user_code, old)) == old
