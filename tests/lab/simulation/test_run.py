@@ -366,7 +366,7 @@ def test_a_replica_whose_state_was_damaged_stops_and_recovers() -> None:
 @pytest.mark.thorough
 def test_newer_code_is_rolled_out() -> None:
     result = run_with_fault("roll_out")
-    assert {metrics["version"] for metrics in result.metrics} == {CLUSTER_VERSION}
+    assert {metrics["version"] for metrics in result.metrics} == {2}
 
 
 @pytest.mark.thorough
@@ -375,7 +375,7 @@ def test_a_run_crosses_the_rise_of_the_cluster_version() -> None:
     spec = msgspec.structs.replace(RESTARTS, service=KEY_VALUE_STORE, faults=tuple(strengths), strengths=strengths)
     result = simulation_of(spec).run()
     assert (result.violation, result.struck) == (None, {"cluster_upgrade": 1})
-    assert {metrics["cluster_version"] for metrics in result.metrics} == {2}
+    assert {metrics["cluster_version"] for metrics in result.metrics} == {CLUSTER_VERSION}
 
 
 @pytest.mark.thorough
