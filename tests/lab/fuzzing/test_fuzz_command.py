@@ -25,6 +25,8 @@ from stretto.lab.fuzzing.totals import Totals
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
+SMALL = ("--replicas", "3", "--operations-per-run", "30")
+
 
 @pytest.fixture(autouse=True)
 def quick_workers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,7 +159,7 @@ def test_violation_exits_with_1_and_is_reproducible(
 @pytest.mark.processes
 @pytest.mark.thorough
 def test_corpus_keeps_runs_with_new_coverage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    fuzz = ["fuzz", "--seed", "5", "--workers", "1", "--corpus", str(tmp_path), "--json"]
+    fuzz = ["fuzz", "--seed", "5", *SMALL, "--workers", "1", "--corpus", str(tmp_path), "--json"]
     assert run([*fuzz, "--runs", "3"]) == 0
     reached = json.loads(capsys.readouterr().out)["features"]
     files = sorted(file.name for file in tmp_path.iterdir())
@@ -191,7 +193,19 @@ def test_invalid_corpus_is_rejected(content: str, message: str, tmp_path: Path, 
 def running(corpus: Path, start_python: Callable[..., subprocess.Popen[str]]) -> subprocess.Popen[str]:
     """A hunt that has begun. Its worker processes share its standard output, which therefore ends only with all of them."""
     process = start_python(
-        "-m", "stretto", "fuzz", "--seconds", "600", "--workers", "2", "--operations-per-run", "100", "--corpus", str(corpus), "--json"
+        "-m",
+        "stretto",
+        "fuzz",
+        *SMALL,
+        "--seconds",
+        "600",
+        "--workers",
+        "2",
+        "--operations-per-run",
+        "100",
+        "--corpus",
+        str(corpus),
+        "--json",
     )
     deadline = monotonic() + 60
     while not any(corpus.iterdir()) and monotonic() < deadline:
