@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from stretto import _EXTENSIONS
 from stretto.cli.asking import load_present
 from stretto.cli.options import json_option, source_option
 from stretto.cli.output import echo, print_json, print_table
@@ -15,6 +17,11 @@ from stretto.core.cluster_url import ConfigSource
 
 if TYPE_CHECKING:
     from stretto.checkup.findings import Finding, HostReport, Link
+
+_WITHOUT_EXTENSIONS = (
+    "this installation lacks C extensions, so its replicas and clients need more CPU time per call, and reach a lower throughput:"
+    " install a C compiler and Python's headers, reinstall Stretto with pip's --no-cache-dir, and leave STRETTO_PURE unset"
+)
 
 
 @click.command()
@@ -43,6 +50,8 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
     protocol_for(config)
     if config.durability == "memory":
         data = None  # no replica waits for a disk
+    if any(find_spec(f"stretto.{name}") is None for name in _EXTENSIONS):
+        echo(f"warning: {_WITHOUT_EXTENSIONS}", err=True)
     if serve:
         try:
             asyncio.run(check.serve(config, data, lambda line: echo(line, err=True)))

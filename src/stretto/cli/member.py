@@ -16,7 +16,7 @@ from stretto.cli.asking import ask_leader, refuse_other_members
 from stretto.cli.options import MemberPlace, json_option, source_option
 from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ClusterUrl, ConfigSource
-from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
+from stretto.core.errors import IN_TURN, NO_MAJORITY_REMEDY, ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -164,7 +164,11 @@ def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
     from stretto.runtime.admin.discovery import present_members
     from stretto.runtime.admin.seeds import load_source
 
-    config, joining = present_members(written := load_source(source))
+    written = load_source(source)
+    try:
+        config, joining = present_members(written)
+    except ClusterUnavailable as error:
+        raise ClusterUnavailable(f"{error}, and {NO_MAJORITY_REMEDY}") from None
     if config.epoch == written.epoch:
         refuse_other_members(source, config)
     return config, list(map(_text, joining))
@@ -248,6 +252,7 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], timeout: 
     """
     from stretto.replication.clients.admin import IN_DOUBT
     from stretto.replication.messages import Reconfigure, ReconfigureReply
+    from stretto.runtime.admin.health import warned
     from stretto.runtime.admin.status import ask_members, statuses_of
 
     request = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
@@ -258,6 +263,9 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], timeout: 
     said = statuses_of(members)
     _refuse_moved_members(config, members, places)
     _refuse_edited_addresses(config, said)
+    for kind, text in warned(config, members):
+        if kind.name in ("no_majority", "lost_state"):
+            echo(f"waiting up to {timeout.timeout_s:g} seconds for a majority, since {text}", err=True)
     cluster_ids = {status.life for status in said} - {""} if new else set()
     failure = StrettoError
     while timeout.left_s > 0:

@@ -86,6 +86,9 @@ from pathlib import Path
 IN_TURN = "one at a time, each only while stretto status exits with 0"
 """How replicas are restarted without a loss, in the words of every error that advises it."""
 
+QUORUM_LOSS_PAGE = "docs/how-to/quorum-loss.md"
+NO_MAJORITY_REMEDY = f"start the missing members; if they are lost for good, see {QUORUM_LOSS_PAGE} and stretto backup rescue"
+
 
 class StrettoError(Exception):
     """The base of all errors that Stretto reports to its users."""

@@ -12,6 +12,7 @@ import pytest
 
 from stretto.cli.status import show
 from stretto.core.config import Epoch
+from stretto.core.errors import NO_MAJORITY_REMEDY
 from stretto.runtime.admin.health import observer_warnings, warned, warnings
 from stretto.runtime.admin.status import ask_members, described
 from stretto.runtime.datadir.files import DirectoryFiles
@@ -62,7 +63,10 @@ def test_silent_observer_is_not_counted_as_a_replica() -> None:
     [
         ([{}, {}, {}], []),
         ([{}, None, {}], ["replica 1 is away"]),
-        ([{}, None, None], ["no call completes: 1 of 3 replicas serve, and 2 must", "replica 1 is away", "replica 2 is away"]),
+        (
+            [{}, None, None],
+            [f"no call completes: 1 of 3 replicas serve, and 2 must; {NO_MAJORITY_REMEDY}", "replica 1 is away", "replica 2 is away"],
+        ),
         ([{}, {}, {"hears_multicast": False}], ["replica 2 receives no multicast, though others do; it is rejoining the group"]),
         ([{"clock_offsets_ms": {"2": -2_500.0}}, {}, {}], ["the clock of replica 2 is 2.5 s behind; let NTP set it"]),
         ([{}, {"time_ahead_s": 3_480.0}, {}], ["the cluster's time is 58 minutes ahead of the clocks, for 19 hours more"]),
