@@ -109,6 +109,19 @@ function take(data) {
   events = data.events;
 }
 
+// Methods with slow calls or exceptions come first, and within each group those that took the most time.
+function showMethods(methods) {
+  const hasFaults = (stats) => stats.slow_calls + stats.exceptions > 0;
+  const sorted = Object.entries(methods).sort(([, a], [, b]) => hasFaults(b) - hasFaults(a) || b.seconds - a.seconds);
+  byId("methods").parentElement.hidden = !sorted.length;
+  byId("methods").querySelector("tbody").replaceChildren(...sorted.map(([name, stats]) => {
+    const row = element("tr");
+    const count = (value, className) => element("td", short(value), value ? className : "");
+    row.append(element("td", name), count(stats.seconds), count(stats.slow_calls, "slow"), count(stats.exceptions, "failed"));
+    return row;
+  }));
+}
+
 function show(data) {
   const replicas = data.members.slice(0, data.replicas);
   const serving = replicas.filter((member) => ["leader", "follower"].includes(member.role)).length;
@@ -141,6 +154,7 @@ function show(data) {
     row.append(name, element("td", member.role ?? "no reply", member.role === "leader" ? "leader" : ""), ...cells.map((value) => element("td", value ?? "–")));
     return row;
   }));
+  showMethods(data.methods);
   byId("events").replaceChildren(...data.events.toReversed().map((event) => {
     const line = element("li", "", event.kind);
     line.append(element("time", clock(event.time_s)), event.text);

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from importlib.resources import files
 
 import msgspec
 
-from stretto.dashboard.history import MAX_ROWS, History, Row
+from stretto.dashboard.history import MAX_ROWS, History, Members, Row
 from stretto.runtime.admin.health import completes_calls, warned
+from stretto.runtime.admin.member_status import MethodStats
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
-from stretto.runtime.admin.status import described
+from stretto.runtime.admin.status import described, statuses_of
 from stretto.runtime.net.http_server import JSON, NOT_FOUND, Response, WebServer
 
 _FILES = {
@@ -52,6 +54,16 @@ def _exposed(history: History) -> bytes:
     return Exposition().text(calls, warned(*history.state)).encode()
 
 
+def _methods(members: Members) -> dict[str, MethodStats]:
+    """The highest counters of each method that has any. A sum would count an operation once per replica."""
+    reported = defaultdict(list)
+    for status in statuses_of(members):
+        for name, stats in status.methods.items():
+            if any(counters := msgspec.structs.astuple(stats)):
+                reported[name].append(counters)
+    return {name: MethodStats(*map(max, zip(*rows, strict=True))) for name, rows in reported.items()}
+
+
 def data(history: History, after_s: float) -> bytes:
     """The page's data as JSON: the rows after `after_s`, and the current value of everything else."""
     config, members = history.state
@@ -64,6 +76,7 @@ def data(history: History, after_s: float) -> bytes:
             "rows": [row for row in tuple(history.rows) if row.time_s > after_s],
             "events": [event._asdict() for event in tuple(history.events)],
             "members": [{key: value for key, value in member.items() if key != "metrics"} for member in described(config, members)],
+            "methods": _methods(members),
             "replicas": config.n,
             "calls_complete": completes_calls(found),
             "warnings": [text for _, text in found],

@@ -65,6 +65,14 @@ class SyncPercentiles(Struct, frozen=True):
     p99: float | None = None
 
 
+class MethodStats(Struct, frozen=True):
+    """The counters of one method of the service, since the member's start."""
+
+    seconds: float = 0.0
+    slow_calls: _Count = 0
+    exceptions: _Count = 0
+
+
 class MemberStatus(Struct, frozen=True, kw_only=True):
     """The status of a replica, sequencer or observer. A field's default applies if the member does not report it.
 
@@ -136,6 +144,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The uses of clocks and randomness in those files."""
     edited_replay: str = ""
     """The warning that edited code has replayed its log."""
+    methods: dict[str, MethodStats] = {}
+    """By name. Empty for a state machine that is no service, and before release 0.4."""
     mutable_attributes: tuple[str, ...] = ()
     """The service's attributes whose changes a restart loses."""
     hash_probe: int | None = None

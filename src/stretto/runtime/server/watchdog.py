@@ -16,6 +16,7 @@ a session and number by which it can be skipped.
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 from contextlib import suppress
 from time import monotonic, sleep
@@ -28,6 +29,7 @@ from stretto.runtime.host.node_host import NodeHost, Report
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.server.activity import occupation
 from stretto.runtime.server.busy_responder import BusyResponder
+from stretto.runtime.server.method_sampler import SWITCH_INTERVAL_S, MethodSampler
 
 LONG_SECONDS = 1.0
 """The time after which the log says what the node is busy with, in seconds. Each further report comes after ten times as long."""
@@ -60,6 +62,7 @@ class Watchdog:
             self._interval_s = max(self._interval_s, _ALONE_SECONDS)
         self._framing = Framing(config.digest(), host.address, (Busy,), config.limits.max_datagram_bytes)
         self._responder = BusyResponder(host)
+        self._sampler = MethodSampler(host, self._interval_s, report)
         self._skipped: tuple[int, int] | None = None  # while the node is busy: the request that an operator gives up
         self._is_long = False  # whether a query should end, since it has kept the node busy too long
         self._seen: int | None = None  # the node's progress at the last check
@@ -79,6 +82,8 @@ class Watchdog:
             signal.signal(signal.SIGALRM, self._previous_handler)
             raise
         self._host.on_quiesce = self._on_quiesce
+        self._previous_switch_s = sys.getswitchinterval()
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -86,6 +91,7 @@ class Watchdog:
         self._ends.set()
         self._awake.set()
         self._thread.join()
+        sys.setswitchinterval(self._previous_switch_s)
         signal.signal(signal.SIGALRM, signal.SIG_IGN)  # or a last alarm could set another one
         _set_alarm(0)
         signal.signal(signal.SIGALRM, self._previous_handler)
@@ -96,11 +102,15 @@ class Watchdog:
             self._awake.clear()
         else:
             _set_alarm(_MAX_MISSED_CHECKS * self._interval_s)
+            self._sampler.restart_clock()
             self._awake.set()
 
     def _run(self) -> None:
-        while not self._ends.wait(0 if self._is_busy else self._interval_s):
+        has_woken = False  # then a long call may have held the GIL until now, and be about to end
+        while not self._ends.wait(0 if self._is_busy or has_woken else self._interval_s):
+            has_woken = False
             try:
+                self._sampler.sample()
                 self._check()
             except Exception as error:
                 self._is_busy = False
@@ -108,7 +118,8 @@ class Watchdog:
             while not self._awake.is_set() and self._host.bursts.progress() is None:
                 self._responder.end()
                 _set_alarm(0)
-                self._awake.wait(_QUIESCENT_INTERVAL_S)
+                self._sampler.restart_clock()
+                has_woken = self._awake.wait(_QUIESCENT_INTERVAL_S)
         self._responder.end()
 
     def _check(self) -> None:
