@@ -78,7 +78,7 @@ def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str 
 def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
     from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, slow_followers
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, orders_by_placement, slow_followers
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     versions = cluster_versions(members[: config.n], observers)
@@ -89,6 +89,7 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> d
         "cluster_version": None if versions is None else versions._asdict(),
         "calls_complete": completes_calls(found),
         "one_round_trip_share": one_round_trip_share(config, members),
+        "orders_by_placement": orders_by_placement(config, members),
         "slow_followers": slow_followers(config, members),
         "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
         "replicas": shown[: config.n],
@@ -106,7 +107,14 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import observer_warnings, warned
     from stretto.runtime.admin.metrics import spoken_name
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, round_trip_line, slow_followers
+    from stretto.runtime.admin.status import (
+        ask_observers,
+        described,
+        one_round_trip_share,
+        orders_by_placement,
+        round_trip_line,
+        slow_followers,
+    )
 
     table = Table(box=None, header_style="bold", pad_edge=False)
     for title in ("member", where, "role"):
@@ -124,6 +132,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
+    if orders_by_placement(config, members):
+        lines.insert(0, Text("the leader orders: that takes one round trip for clients beside a replica"))
     for follower in slow_followers(config, members):
         lines.append(Text(f"slow path: {spoken_name(config, follower)} responds much later than a majority; check its link and disk"))
     if (versions := cluster_versions(members[: config.n], observers)) is not None:

@@ -136,7 +136,8 @@ function show(data) {
   byId("warnings").replaceChildren(...data.warnings.map((warning) => element("li", warning)));
   const figures = [
     ["Operations", short(last("operations")), "/ s"], ["Median latency", short(last("median_ms")), "ms"], ["p99 latency", short(last("p99_ms")), "ms"],
-    isKnown("slow_share") ? ["One round trip", short(oneRoundTrip(last("slow_share"))), "%"] : ["Queries", short(last("queries")), "/ s"],
+    data.orders_by_placement ? ["Ordered by", "the leader", "faster across zones"]
+      : isKnown("slow_share") ? ["One round trip", short(oneRoundTrip(last("slow_share"))), "%"] : ["Queries", short(last("queries")), "/ s"],
   ];
   byId("figures").replaceChildren(...figures.map(([title, value, unit]) => {
     const card = element("div");

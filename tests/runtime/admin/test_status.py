@@ -210,6 +210,15 @@ def test_status_shows_the_share_of_the_latest_leader(share, capsys):
     assert lines == ([] if share is None else [f"one round trip: {share:.0%} of recent requests"])
 
 
+def test_status_shows_ordering_by_placement_as_no_fault(capsys):
+    answers = members({}, {"orders_by_placement": True}, {})
+    assert show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True) == 0
+    shown = msgspec.json.decode(capsys.readouterr().out)
+    assert (shown["orders_by_placement"], shown["warnings"]) == (True, [])
+    show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=False)
+    assert "the leader orders" in capsys.readouterr().out
+
+
 def test_status_names_the_slow_followers_of_the_latest_leader(capsys):
     answers = members({"view": 3, "leader": 0, "slow_followers": [1]}, {"slow_followers": [2]}, {})
     show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True)

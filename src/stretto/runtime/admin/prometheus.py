@@ -42,7 +42,7 @@ METRICS = (
     Metric("stretto_requests_total", "counter", "requests appended since the first scrape, including those rolled back", "appended"),
     Metric("stretto_rolled_back_requests_total", "counter", "requests that were rolled back", "rolled_back_operations"),
     Metric("stretto_one_round_trip_share", "gauge", "the share of recent requests that took one round trip", "one_round_trip_share"),
-    Metric("stretto_delayed_requests_total", "counter", "requests that took more than one round trip while it led", "delayed_requests"),
+    Metric("stretto_delayed_requests_total", "counter", "requests that left the fast path while it led", "delayed_requests"),
     Metric("stretto_slow_path", "gauge", "1 while the member leads on the slow path", "slow_path"),
     Metric("stretto_slow_path_requests_total", "counter", "requests that it appended as a leader on the slow path", "slow_path_requests"),
     Metric("stretto_slow_path_activations_total", "counter", "how often it entered the slow path", "slow_path_activations"),
