@@ -141,3 +141,20 @@ def test_consent_covers_only_the_code_that_it_names(monkeypatch):
 @pytest.mark.parametrize("layout", [b"", b"\xc1", msgspec.msgpack.encode([1, {"items": [[7], True, False]}, []])])
 def test_a_missing_or_malformed_layout_refuses_nothing(layout):
     assert machine(List[Row]).user_code.loss_check(layout) is None
+
+
+def test_added_fields_are_allowed_if_the_more_similar_model_of_a_union_does_not_decode():
+    card, bank = create_model("Card", number=(str, ...)), create_model("Bank", iban=(str, ...))
+    grown = create_model("Bank", __base__=bank, bic=(str, ""), owner=(str, ""), country=(str, ""))
+    before, after = machine(List[card | bank | None], [None, bank(iban="DE02")]), machine(List[card | grown | None])
+    load(before, after)
+    after.restore(before.snapshot())
+    assert b"DE02" in after.snapshot()
+
+
+def test_an_added_field_is_refused_if_values_would_decode_as_a_smaller_model_of_the_union():
+    guest = create_model("Guest", name=(str, ...))
+    member = create_model("Member", name=(str, ...), points=(int, ...))
+    grown = create_model("Member", __base__=member, email=(str, ""))
+    with pytest.raises(LossyEdit, match=r"Member\.points would be lost"):
+        load(machine(List[guest | member], [member(name="Ada", points=7)]), machine(List[guest | grown]))

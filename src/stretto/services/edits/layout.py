@@ -19,7 +19,7 @@ from msgspec import Struct, inspect
 
 from stretto.services.containers import List, SortedSet
 from stretto.services.undo_log import Container
-from stretto.services.values.models import expand
+from stretto.services.values.models import ModelUnion, expand
 
 Type: TypeAlias = tuple[int, ...]
 """The alternatives of a type, as indices of `Layout.shapes`. Plain scalars and `Any` have none."""
@@ -86,14 +86,14 @@ class Layout(Struct, array_like=True):
     shapes: list[Shape]
 
 
-def layout_of(version: int, containers: Mapping[str, Container]) -> Layout:
-    """Describe the containers of a version."""
+def layout_of(version: int, containers: Mapping[str, Container]) -> tuple[Layout, dict[Type, ModelUnion]]:
+    """Describe the containers of a version. Also return the unions of models among its types."""
     table = _ShapeTable()
     layouts = {
         name: ContainerLayout(table.add(inspect.type_info(each.state_type())), isinstance(each, List), isinstance(each, SortedSet))
         for name, each in containers.items()
     }
-    return Layout(version, layouts, table.shapes)
+    return Layout(version, layouts, table.shapes), table.unions
 
 
 class _ShapeTable:
@@ -101,6 +101,7 @@ class _ShapeTable:
 
     def __init__(self) -> None:
         self.shapes: list[Shape] = []
+        self.unions: dict[Type, ModelUnion] = {}
         self._classes: dict[Any, Type] = {}
 
     def add(self, described: inspect.Type) -> Type:
@@ -111,7 +112,10 @@ class _ShapeTable:
             case inspect.Metadata():
                 return self.add(info.type)
             case inspect.UnionType():
-                return tuple(index for member in info.types for index in self.add(member))
+                alternatives = tuple(index for member in info.types for index in self.add(member))
+                if isinstance(union := getattr(described, "cls", None), ModelUnion):
+                    self.unions[alternatives] = union
+                return alternatives
             case inspect.TupleType():
                 return self._append(Items(tuple(map(self.add, info.item_types))))
             case inspect.CollectionType():

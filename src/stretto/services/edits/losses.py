@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from stretto.services.edits.layout import Entries, Items, Key, Layout, Members, Record, Shape, Type
+from stretto.services.values.models import ModelUnion, dec_hook
 
 _decode_chunk = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
 
@@ -28,10 +29,10 @@ class _Change(NamedTuple):
 
 
 class LossFinder:
-    """Checks the chunks of one state that was stored with the `old` layout, in their order."""
+    """Checks the chunks of one state that was stored with the `old` layout, in their order. `unions`: those of the `new` one."""
 
-    def __init__(self, old: Layout, new: Layout) -> None:
-        self._old, self._new = old, new
+    def __init__(self, old: Layout, new: Layout, unions: Mapping[Type, ModelUnion]) -> None:
+        self._old, self._new, self._unions = old, new, unions
         self._changes: dict[tuple[int, int], _Change] = {}
         kept = {name: (before, new.containers[name]) for name, before in old.containers.items() if name in new.containers}
         self._types = {name: (before.type, after.type) for name, (before, after) in kept.items() if self._may_lose(before.type, after.type)}
@@ -68,9 +69,15 @@ class LossFinder:
 
     def _loss_in(self, value: Any, old: Type, new: Type) -> str | None:
         """If several members of a union fit the value, a loss is certain only if each of them has one."""
-        pairs = product(_fitting(value, old, self._old), _fitting(value, new, self._new))
+        pairs = product(_fitting(value, old, self._old), self._read_as(value, new))
         losses = [next(self._losses(value, *pair), None) for pair in pairs]
         return losses[0] if losses and all(losses) else None
+
+    def _read_as(self, value: Any, new: Type) -> list[int]:
+        """The alternatives as which the new code may read a value. Among models, that depends on which of them can decode it."""
+        if (union := self._unions.get(new)) is None or value is None:
+            return _fitting(value, new, self._new)
+        return [new[union.members.index(type(dec_hook(union, value)))]]
 
     def _losses(self, value: Any, old: int, new: int) -> Iterator[str]:
         change, keys = self._change(old, new), _keys_of(value)

@@ -15,6 +15,7 @@ from stretto.services.edits.layout import Layout, layout_of
 from stretto.services.edits.losses import LossFinder
 from stretto.services.edits.project import Project
 from stretto.services.instance import ServiceInstance
+from stretto.services.undo_log import Container
 from stretto.services.versions import tag_of
 
 ACCEPT_EDIT = "STRETTO_ACCEPT_EDIT"
@@ -48,16 +49,18 @@ class ServiceCode(UserCode):
 
     def layout(self, version: int) -> bytes:
         if version not in self._layouts:
-            containers = next((each.containers_of(version) for each in self._instances if version in each.versions), {})
-            self._layouts[version] = msgspec.msgpack.encode(layout_of(version, containers))
+            self._layouts[version] = msgspec.msgpack.encode(layout_of(version, self._containers_of(version))[0])
         return self._layouts[version]
+
+    def _containers_of(self, version: int) -> dict[str, Container]:
+        return next((each.containers_of(version) for each in self._instances if version in each.versions), {})
 
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         try:
             stored = _decode_layout(layout)
             if self.accepts_loss or layout == self.layout(stored.version):
                 return None
-            finder = LossFinder(stored, _decode_layout(self.layout(stored.version)))
+            finder = LossFinder(stored, *layout_of(stored.version, self._containers_of(stored.version)))
         except (msgspec.DecodeError, UnicodeDecodeError, IndexError, RecursionError):  # a missing or malformed layout proves no loss
             return None
         return partial(self._check, finder) if finder.is_needed else None
