@@ -192,21 +192,7 @@ def test_invalid_corpus_is_rejected(content: str, message: str, tmp_path: Path, 
 
 def running(corpus: Path, start_python: Callable[..., subprocess.Popen[str]]) -> subprocess.Popen[str]:
     """A hunt that has begun. Its worker processes share its standard output, which therefore ends only with all of them."""
-    process = start_python(
-        "-m",
-        "stretto",
-        "fuzz",
-        *SMALL,
-        "--seconds",
-        "600",
-        "--workers",
-        "2",
-        "--operations-per-run",
-        "100",
-        "--corpus",
-        str(corpus),
-        "--json",
-    )
+    process = start_python("-m", "stretto", "fuzz", *SMALL, "--seconds", "600", "--workers", "2", "--corpus", str(corpus), "--json")
     deadline = monotonic() + 60
     while not any(corpus.iterdir()) and monotonic() < deadline:
         sleep(0.05)
