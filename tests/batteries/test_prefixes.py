@@ -7,6 +7,7 @@ import pytest
 
 import stretto
 from stretto.batteries import Counters, Records, changes_of, waiting, watch, watches
+from stretto.batteries.records import Record
 from stretto.client.subscription import Event
 from stretto.core.state_machine import encode
 from stretto.services.codec import refusal_of
@@ -78,3 +79,27 @@ def test_only_an_event_of_the_prefix_brings_the_next_read_forward(key, due_s):
     wait.attempt(None, lambda: ([], 60))
     wait._on_wakeup(Event(changes_of(Records.present_record, key), None, 1, 0, b""))
     assert wait._due.seconds == due_s
+
+
+class PublicRecords(Records):
+    @stretto.query
+    def list_records(self, prefix: str = "", limit: int = 100) -> list[tuple[str, Record]]:
+        return super().list_records(prefix or "public/", limit)
+
+
+class Catalog(stretto.Service):
+    @stretto.query
+    def list_records(self, artist: str) -> tuple[list[str], int | None]:
+        return [artist], None
+
+
+def test_watch_takes_an_override_of_list_records():
+    with stretto.connect(PublicRecords) as cluster, closing(watch(cluster, PublicRecords.list_records, "")) as listings:
+        for key in ("private/a", "public/a"):
+            cluster.call(Records.write_record, key, b"")
+        assert keys(next(listings)) == ["public/a"]
+
+
+def test_unrelated_method_named_list_records_is_watched_as_any_other():
+    with stretto.connect(Catalog) as cluster, closing(watch(cluster, Catalog.list_records, "Bach")) as values:
+        assert next(values) == ["Bach"]

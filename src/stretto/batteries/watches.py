@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from math import inf
-from typing import Any, TypeVar, overload
+from typing import Any, TypeVar, get_type_hints, overload
 
 from stretto.batteries.records import MAX_LISTED, Record, Records
 from stretto.batteries.waiting import PREFIX_INTERVAL_S, AsyncWait, Wait, changes_of
@@ -140,4 +140,5 @@ class _PrefixReader(_Reader):
 
 
 def _reader_of(method: Callable[..., Any], name: str) -> _Reader:
-    return (_PrefixReader if method is Records.list_records else _Reader)(method, name)
+    is_listing = method.__name__ == "list_records" and get_type_hints(method).get("return") == _Listing  # also an override
+    return (_PrefixReader if is_listing else _Reader)(method, name)
