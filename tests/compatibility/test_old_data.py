@@ -201,4 +201,4 @@ def test_failed_call_stays_failed_in_directories_and_a_restore_warns_of_it(archi
         assert run(["cluster", "up", str(tmp_path), "--restore", str(tmp_path / "backup")]) == 0
     for output in (capsys.readouterr().err, (tmp_path / "replica-0.log").read_text()):
         assert "the restore executes 2 logged calls" in output
-        assert "upgrading.md" in output
+        assert "upgrading-older.md" in output

@@ -1,4 +1,4 @@
-"""The steps of docs/upgrading.md, and a rolling restart by mistake, with real processes of the last release and of this one."""
+"""The steps of docs/upgrading-older.md, and a rolling restart by mistake, with real processes of the last release and of this one."""
 
 import select
 import shutil

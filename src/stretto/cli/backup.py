@@ -220,7 +220,7 @@ def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = 
     if calls:
         warning = (
             f"the restore executes {calls:,} logged call{'' if calls == 1 else 's'} again, with effects that may differ if another"
-            " release made the backup; see 'Calls that replay differently' in docs/upgrading.md"
+            " release made the backup; see 'Calls that replay differently' in docs/upgrading-older.md"
         )
         warn(warning)
         description += f"; warning: {warning}"
