@@ -83,7 +83,10 @@ def test_refusing_requests_closes_the_normal_case_and_lets_the_log_commit(source
         cluster.charge(key)
     for replica in cluster.replicas:
         assert replica.edit_check.uncommitted_methods() == ["charge"]
+        replica.normal_case.preconditions = replica.preconditions()
+        assert replica.normal_case.preconditions is not None
         replica.refuse_requests()
+        replica.check_invariants()
     cluster.charge(5)
     cluster.run(SETTLED_NS)
     for replica in cluster.replicas:
