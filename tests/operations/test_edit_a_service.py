@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 
 import pytest
@@ -78,8 +79,12 @@ def test_a_renamed_field_is_refused_without_changing_a_file_until_the_loss_is_ac
     project.run("cluster down")
     before = project.data_files()
     project.edit(RENAMED)
-    refusal = project.run("replica --index 0 --data replica-0.data", status=2)
+    up = [sys.executable, "-m", "stretto", "cluster", "up"]  # the replicas of a forked command lose their error output
+    ended = subprocess.run(up, cwd=project.directory, capture_output=True, text=True, timeout=60, check=False)
+    refusal = ended.stderr
+    assert ended.returncode == 2, refusal
     assert "Booking.receipt would be lost" in refusal
+    assert "rescue" not in refusal
     assert project.data_files() == before
 
     with monkeypatch.context() as patch:
