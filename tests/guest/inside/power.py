@@ -110,6 +110,8 @@ def main(options):
         if lost := sum(checksums.get(key) != crc32(value(key)) for key in range(options.acknowledged)):
             tell_host(f"lost {lost}")
         elif options.cut:
+            if options.no_syncs:  # replicas that lose even their bootstrap would never serve again
+                os.sync()
             if options.path == "slow":  # there is no superquorum without this follower
                 os.kill(replicas[leader - 1].pid, signal.SIGSTOP)
             write_until_cut(cluster, config, leader, options)
