@@ -928,6 +928,7 @@ def test_observer_of_a_previous_cluster_is_not_added(monkeypatch, cluster_id, sa
         return ReconfigureReply(0, "it is asked", 0 if len(asked) == 1 else None)
 
     monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: [{"metrics": None}, {"metrics": {"life": "aa"}}])
+    monkeypatch.setattr("stretto.runtime.admin.health.warned", lambda *_: [])
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", metrics_of)
     monkeypatch.setattr(member_command, "ask_leader", replies)
     with pytest.raises(stretto.StrettoError, match=said):

@@ -14,7 +14,7 @@ from stretto.runtime.local.cluster import LocalCluster, loopback_config
     [(1, 3, True, "opened for a repair"), (3, 1, True, "no others to recover from"), (3, 1, False, "opened as it is")],
 )
 def test_a_repair_counts_the_present_members(tmp_path, monkeypatch, capsys, in_file, in_directory, is_damaged, said):
-    def open_disk(*_, repair, owner):
+    def open_disk(*_, repair, owner, check):
         raise ConfigurationError("opened for a repair" if repair else "opened as it is")
 
     monkeypatch.setattr("stretto.runtime.server.replica.open_disk", open_disk)
