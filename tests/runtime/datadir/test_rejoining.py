@@ -37,7 +37,7 @@ def test_records_of_another_cluster_are_discarded_before_joining(cluster_id, tmp
     joined = Membership(1, b"", cluster_id, (ADDRESS,), (1,), 0, 5, b"")
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, replace(start, membership=joined)))
     with closing(_Member(ADAPTIVE, config, NullMachine, ADDRESS, tmp_path, None, left, None, None)) as member:
-        _, start = member.join(None, config, member.open(config, Start(), repair=False, check=None))
+        _, start = member.join(None, config, member.open(config, Start(), repair=False, check=iter))
     with closing(Disk(tmp_path, ADAPTIVE, config, 0)) as disk:
         assert list(start.records) == disk.take_records() == ([record] if cluster_id == b"same" else [])
 
