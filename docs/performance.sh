@@ -25,7 +25,6 @@ python pictures/latency.py "$delays" pictures/latency.svg || status=1
 run bench --workers 1 --pairs 6 --calls put --delay-ms 1 --systems stretto,$others
 run bench "${writes[@]}" --pairs 3 --systems stretto,$others
 run bench "${writes[@]}" --delay-ms 0.25,1 --durability disk --systems stretto,multipaxos,redis-wait,etcd
-run bench "${writes[@]}" --network zones --systems unicast,$others
 run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
 run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
 
