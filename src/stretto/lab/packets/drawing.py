@@ -107,7 +107,7 @@ def draw_side_by_side(panels: Mapping[str, Sequence[dict[str, Any]]], title: str
             _draw_rates(axes, [row for row in rows if row[y] == constant], x)
             axes.set_title(f"{name}, {_LABELS[y]}: {constant:g}", fontsize=9)
     grid[0][0].legend(loc="upper left", fontsize=8)
-    figure.suptitle(title, fontsize=9)
+    figure.suptitle(title, fontsize=9, wrap=True)
     figure.savefig(file, dpi=130)
 
 
