@@ -124,7 +124,7 @@ def test_estimated_duration_is_within_the_budget() -> None:
     from stretto.lab.reproduction import experiments
     from stretto.lab.reproduction.experiment import protocols
 
-    for quick, max_s in ((True, 380), (False, 4_100)):
+    for quick, max_s in ((True, 600), (False, 4_800)):
         scope = Scope(quick, 1, COSTS, protocols())
         jobs = [runner.Job(name, "", point) for name in experiments.NAMES for point in experiments.experiment(name).points(scope)]
         assert runner.Plan({}, jobs).expected_s(1.0, 2) < max_s

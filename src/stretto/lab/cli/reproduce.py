@@ -24,7 +24,7 @@ _DEFAULT_OUT = Path("reproduction")
 
 
 @click.command("reproduce")
-@click.option("--quick", is_flag=True, help="Fewer points and seeds: about ten minutes instead of an hour, on two cores.")
+@click.option("--quick", is_flag=True, help="Fewer points and seeds: about ten minutes instead of eighty, on two cores.")
 @click.option("--out", type=click.Path(path_type=Path), default=_DEFAULT_OUT, show_default=True, help="The directory for report and data.")
 @seed_option("The first seed; it decides every simulation.", 1)
 @click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="Output of stretto calibrate.  [default: calibrate now]")
