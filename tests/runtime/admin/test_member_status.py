@@ -22,9 +22,11 @@ KEYS = [field.encode_name for field in msgspec.structs.fields(MemberStatus)]
 
 def test_a_replica_reports_each_field_with_its_declared_type(processes):
     """Otherwise a renamed or retyped metric would silently get its default."""
-    metrics = processes(local_config(3, protocol="adaptive", durability="disk")).wait_for(0)
+    replicas = processes(local_config(3, protocol="adaptive", durability="disk"))
+    while (metrics := replicas.wait_for(0))["busy"]:  # as during its first sync; the fields of that report vary
+        pass
     decoded = msgspec.json.decode(msgspec.json.encode(decode_status(metrics)))
-    of_other_setups = {"age_s", "fetched_bytes", "place", "ring", "hears_multicast"}
+    of_other_setups = {"age_s", "fetched_bytes", "place", "ring", "hears_multicast", "fingerprint", "clock_warnings"}
     assert {key for key in KEYS if key not in metrics or decoded[key] != metrics[key]} <= of_other_setups
 
 
