@@ -77,6 +77,9 @@ rest belong to the packages that raise them.
     ├── Unreadable                       the payload to restore is not a Redis value
     ├── GaveUp                           the search for a linearization used up its budget: nothing was decided
     └── Missing                          an experiment lacks the rows for a figure: it is reported as not measured
+
+    DecodeError
+    └── LossyEdit                        edited code would lose stored data: the start or restore is refused
 """
 
 from __future__ import annotations
