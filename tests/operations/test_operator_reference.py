@@ -27,7 +27,7 @@ def string_literals(path):
 
 @pytest.mark.thorough
 def test_quoted_messages_and_log_events_are_in_the_source():
-    modules = [path for package in ("core", "replication", "runtime", "storage") for path in (PACKAGE / package).rglob("*.py")]
+    modules = [path for package in ("core", "replication", "runtime", "services", "storage") for path in (PACKAGE / package).rglob("*.py")]
     strings = set().union(*map(string_literals, modules))
     messages = set(first_column(section("troubleshoot#Messages"))) - {"Connection refused"}  # that one is the system's
     assert {message for message in messages if not any(message in string for string in strings)} == set()
