@@ -7,21 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from importlib import import_module
 from typing import Annotated, TypeAlias
 
 import msgspec
 
+from stretto.replication.recovery import catch_up, checkpoint_writer, state_transfer
+from stretto.replication.rsm import state
+from stretto.storage import store
+
 _Positive: TypeAlias = Annotated[int, msgspec.Meta(ge=1)]
 
 _CONSTANTS = (
-    ("trimmed_log_entries", "stretto.replication.rsm.state", "TRIMMED_LOG_ENTRIES"),
-    ("trimmed_log_bytes", "stretto.replication.rsm.state", "TRIMMED_LOG_BYTES"),
-    ("trimmed_log_bytes", "stretto.replication.recovery.catch_up", "TRIMMED_LOG_BYTES"),
-    ("small_chunks", "stretto.replication.rsm.state", "_SMALL_CHUNKS"),
-    ("held_chunks", "stretto.replication.recovery.checkpoint_writer", "MAX_HELD_CHUNKS"),
-    ("held_replies", "stretto.replication.recovery.state_transfer", "_MAX_HELD_REPLIES"),
-    ("decoded_bytes", "stretto.storage.store", "_MAX_DECODED_BYTES"),
+    ("trimmed_log_entries", state, "TRIMMED_LOG_ENTRIES"),
+    ("trimmed_log_bytes", state, "TRIMMED_LOG_BYTES"),
+    ("trimmed_log_bytes", catch_up, "TRIMMED_LOG_BYTES"),
+    ("small_chunks", state, "_SMALL_CHUNKS"),
+    ("held_chunks", checkpoint_writer, "MAX_HELD_CHUNKS"),
+    ("held_replies", state_transfer, "_MAX_HELD_REPLIES"),
+    ("decoded_bytes", store, "_MAX_DECODED_BYTES"),
 )
 """Each field of `Thresholds`, with every module that reads its constant."""
 
@@ -46,9 +49,8 @@ class Thresholds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def applied(self) -> Iterator[None]:
         """Replace the constants within a `with` block."""
         with ExitStack() as stack:
-            for field, module_name, constant in _CONSTANTS:
+            for field, module, constant in _CONSTANTS:
                 if (value := getattr(self, field)) is not None:
-                    module = import_module(module_name)
                     stack.callback(setattr, module, constant, getattr(module, constant))
                     setattr(module, constant, value)
             yield
