@@ -6,8 +6,9 @@ cd "$(dirname "$0")/../.."
 build=$PWD/build/guest
 root=$build/root
 
-if [ "$(id -u)" != 0 ] || ! hash mmdebstrap linux.uml mke2fs; then
-    echo "the guest needs root on Debian for x86-64, 3 GB of memory and 6 GB of disk: apt install mmdebstrap user-mode-linux e2fsprogs" >&2
+if [ "$(id -u)" != 0 ] || ! hash mmdebstrap linux.uml mke2fs micromamba; then
+    echo "the guest needs root on Debian for x86-64, 3 GB of memory, 8 GB of disk, micromamba, and these packages:" >&2
+    echo "apt install mmdebstrap user-mode-linux e2fsprogs" >&2
     exit 2
 fi
 
@@ -16,7 +17,11 @@ if [ ! -d "$root" ]; then
     rm -rf --one-file-system "$root.unfinished"
     mmdebstrap --variant=apt --dpkgopt=force-unsafe-io \
         --include=systemd-sysv,dbus,kmod,iproute2,e2fsprogs,xfsprogs,python3-venv,python3-dev,gcc,libc6-dev \
+        --include=containerd,containernetworking-plugins,openssl \
         trixie "$root.unfinished"
+    # docs/how-to/kubernetes.md names these versions.
+    micromamba create --quiet --yes --prefix "$root.unfinished/opt/kubernetes" --channel conda-forge \
+        kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd coredns
     mv "$root.unfinished" "$root"
 fi
 
@@ -26,10 +31,12 @@ mkdir "$root/source"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read --files-from - | tar -xC "$root/source"
 .venv/bin/python -m pip download --quiet --disable-pip-version-check --constraint constraints.txt --dest "$root/wheels" \
     --python-version 3.13 --only-binary :all: setuptools msgspec click rich cryptography aiohttp
+cp -r /usr/lib/uml/modules "$root/usr/lib/"
 cp tests/guest/job.service deploy/stretto@.service "$root/etc/systemd/system/"
 env -i PATH=/usr/sbin:/usr/bin chroot "$root" sh -e <<'END'
 [ -x /opt/stretto/bin/pip ] || python3 -m venv /opt/stretto
 /opt/stretto/bin/pip install --quiet --no-index --find-links /wheels "/source[security,gateway]"
+/source/tests/guest/container_image.sh
 systemd-sysusers --inline 'u stretto'
 install -d -o stretto /etc/stretto
 echo guest >/etc/hostname

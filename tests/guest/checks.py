@@ -54,3 +54,7 @@ def test_power_cuts_lose_no_acknowledged_write(guest, file_system):
 def test_power_cuts_lose_writes_without_syncs(guest, file_system):
     """The control: it shows that a cut drops the page cache, and that the check notices."""
     assert lost_writes(guest, f"{file_system} --no-syncs") > 0
+
+
+def test_the_chart_runs_under_a_kubelet(guest):
+    guest.run("chart.py")

@@ -33,6 +33,10 @@ def sh(script):
     return result.stdout
 
 
+def succeeds(command):
+    return subprocess.run(["sh", "-c", command], capture_output=True, check=False).returncode == 0
+
+
 def wait_for(condition, what):
     deadline_s = time.monotonic() + WAIT_S
     while not condition():
