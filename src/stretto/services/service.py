@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cached_property, partial
+from functools import partial
 from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any
@@ -97,20 +97,21 @@ class ServiceMachine:
         """This process's counters, by method. The machine counts the unexpected exceptions, and the watchdog the rest."""
         self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
+        self._user_code: UserCode | None = None  # no `cached_property`: its use of `__dict__` slows every attribute of this object
         self.code_version = code_version(service_class)
         self._signatures: dict[int, tuple[str, ...]] = {}
         self._bind(self._instances[0])
         self.version = 1
         self.set_cluster_version(CLUSTER_VERSION)
 
-    @cached_property
+    @property
     def user_code(self) -> UserCode | None:
         """See `stretto.core.user_code`; None for a built-in service."""
-        if not user_modules(type(self._instances[-1].service)):
-            return None
-        from stretto.services.edits.service_code import ServiceCode  # clients import this module too, and do without that one
+        if self._user_code is None and user_modules(type(self._instances[-1].service)):
+            from stretto.services.edits.service_code import ServiceCode  # clients import this module too, and do without that one
 
-        return ServiceCode(self._instances)
+            self._user_code = ServiceCode(self._instances)
+        return self._user_code
 
     @property
     def mutable_attributes(self) -> list[str]:
