@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
 
@@ -129,7 +130,8 @@ async def _running(callers: Iterable[Coroutine[Any, Any, None]]) -> AsyncIterato
     """Run tasks until the block ends. If one fails, the block ends with its error."""
     try:
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(caller) for caller in callers]
+            # In the parent's context, each would warn that it waits for a lock that it holds.
+            tasks = [group.create_task(caller, context=Context()) for caller in callers]
             yield tasks
             for task in tasks:
                 task.cancel()
