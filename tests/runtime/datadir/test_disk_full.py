@@ -188,8 +188,8 @@ def test_checkpoint_on_a_full_disk_is_cleaned_up_and_retried(small_disks):
             await asyncio.sleep(0.01)
         disk.persist(Note(3))  # the log goes on
         disk.sync(loop)
-        await asyncio.sleep(0.1)
-        assert not list(directory.glob("*.unfinished"))
+        while list(directory.glob("*.unfinished")):
+            await asyncio.sleep(0.01)
         assert (directory / "log-0000000001.seg").exists()
         resize(directory, 16)
         while (directory / "log-0000000001.seg").exists():
