@@ -95,11 +95,13 @@ class Data:
         return len(self._keys) * self._value_bytes
 
     def fill(self):
+        """Add values until the alarm refuses them. Returns `size`."""
         with suppress(stretto.OutOfMemory):
             for keys in self._batches(self._new_keys):
                 self._store.add(keys, self._value_bytes)
                 self._keys += keys
                 assert self.size < LIMIT_BYTES, "there is no alarm"
+        return self.size
 
     def delete(self, share):
         """Delete scattered values, which frees few whole pages."""
@@ -142,9 +144,9 @@ def check(value_bytes, replicas):
         data.delete(0.4)
         units.await_metric("memory_alarm", 0)
         passed("delete")
-        data.fill()
+        # The backup's checkpoint keeps the deleted values until it expires, which takes a minute with the guest's timeouts.
+        wait_for(lambda: data.fill() > 0.8 * full_size, "the deleted values' memory is used again")
         passed("refill")
-        assert data.size > 0.8 * full_size
         if value_bytes <= SMALL_BYTES:  # the worst case for a command: the gaps count as free, and no new value fits them
             data.delete(0.4)
             units.await_metric("memory_alarm", 0)
