@@ -69,6 +69,8 @@ class Guest:
             # The kernel and its processes take turns, which is much faster on one core.
             *("taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))),
             *("linux.uml", "mem=3G", "uml_dir=.", "quiet", f"hostfs={self._shared}"),
+            # This kernel can lose a timer interrupt. With a one-shot timer, it would then wait for ever.
+            *("nohz=off", "highres=off"),
             *(f"ubd0=root.cow,{IMAGE}", "ubd1=data.img", "root=/dev/ubda", "rw"),
             *("con=null", "con0=null,fd:2", "ssl=null", "ssl1=null,fd:1"),
             *("systemd.unit=job.service" if systemd else shell).split(),
