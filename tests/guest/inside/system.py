@@ -37,11 +37,17 @@ def succeeds(command):
     return subprocess.run(["sh", "-c", command], capture_output=True, check=False).returncode == 0
 
 
-def wait_for(condition, what):
-    deadline_s = time.monotonic() + WAIT_S
+def holds_within(seconds, condition):
+    deadline_s = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline_s, f"timed out waiting until {what}"
+        if time.monotonic() >= deadline_s:
+            return False
         time.sleep(2)
+    return True
+
+
+def wait_for(condition, what):
+    assert holds_within(WAIT_S, condition), f"timed out waiting until {what}"
 
 
 def log(message):
