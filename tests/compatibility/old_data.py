@@ -28,7 +28,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa")
+COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
@@ -321,16 +321,16 @@ def connected(folder):
 GROUPS = ("north", "south")
 OTHERS = {
     "behind": (["e079fa5"], make_behind),
-    "killed": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa"], make_killed),
-    "service": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa"], make_service),
-    "keys": (["a670420", "4cfde485", "a03af3d6", "feadf7aa"], make_keys),
-    "redis": (["a670420", "4cfde485", "a03af3d6", "feadf7aa"], make_redis),
-    "groups": (["a670420", "4cfde485", "a03af3d6", "feadf7aa"], make_groups),
-    "batteries": (["4cfde485", "a03af3d6", "feadf7aa"], make_batteries),
-    "replaced": (["4cfde485", "a03af3d6", "feadf7aa"], make_replaced),
+    "killed": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_killed),
+    "service": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_service),
+    "keys": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_keys),
+    "redis": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_redis),
+    "groups": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_groups),
+    "batteries": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_batteries),
+    "replaced": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_replaced),
     "payments": (["4cfde485"], make_payments),
-    "shop": (["a03af3d6", "feadf7aa"], make_shop),
-    "alarm": (["a03af3d6", "feadf7aa"], make_alarm),
+    "shop": (["a03af3d6", "feadf7aa", "862ba259"], make_shop),
+    "alarm": (["a03af3d6", "feadf7aa", "862ba259"], make_alarm),
 }
 
 if __name__ == "__main__":
