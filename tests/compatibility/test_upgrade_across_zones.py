@@ -1,4 +1,4 @@
-"""The rolling upgrade from 0.3 and the way back, in three zones: delayed links, no multicast, disks, and mixed reads and writes.
+"""The rolling upgrade and the way back, in three zones: delayed links, no multicast, disks, and mixed reads and writes.
 
 Over such links the leader takes paths that it never takes on the loopback interface.
 """
@@ -122,8 +122,9 @@ def assert_linearizable(history):
         latest_call_ns = max(latest_call_ns, called_ns)
 
 
-def test_release_0_3_upgrades_and_goes_back_without_a_failed_or_stale_call(cluster, tmp_path):
-    old = compiled(source_of(RELEASES["0.3"], tmp_path))
+@pytest.mark.parametrize("old_release", ["0.4", pytest.param("0.3", marks=pytest.mark.release)])
+def test_old_release_upgrades_and_goes_back_without_a_failed_or_stale_call(cluster, tmp_path, old_release):
+    old = compiled(source_of(RELEASES[old_release], tmp_path))
     for index in REPLICAS:
         cluster.start(index, old, "--bootstrap")
     for client, release in zip(CLIENTS, (old, ROOT), strict=True):

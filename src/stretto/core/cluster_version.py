@@ -2,10 +2,10 @@
 
 It is part of the replicated configuration, so a changed rule applies from one log position on at
 every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2,
-and version 2 those of 0.3.
+version 2 those of 0.3, and version 3 those of 0.4.
 """
 
-CLUSTER_VERSION = 3
+CLUSTER_VERSION = 4
 """The newest cluster version that this release supports."""
 
 
