@@ -30,8 +30,8 @@ from stretto.services.versions import (
 
 _decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
 
-_OTHER_CODE = ": the caller has other code"
-"""How the result of a refused call ends. Logs are replayed, so it never changes."""
+_BEFORE_NAME, _AFTER_NAME = "no call of the replicas' ", ": the caller has other code"
+"""The text of a refusal, around the name of the service. Logs are replayed, so it never changes."""
 
 
 class ServiceCodec:
@@ -90,15 +90,16 @@ class ServiceCodec:
         return None
 
     def _refused(self, method: str, result: bytes) -> ApplicationError | None:
-        """Add the method and the remedy to a refusal. A client may not know the name of the replicas' service."""
-        if not result.endswith(_OTHER_CODE.encode()):
+        """Add the method and the remedy to a refusal. A client may not know the replicas' service, so the name comes from the result."""
+        error = self.failure(result)
+        if type(error) is not ApplicationError or result != refusal_of(str(error)[len(_BEFORE_NAME) : -len(_AFTER_NAME)]):
             return None
         if (known := self.methods.get(method)) is None or known.legacy is None:
             return ApplicationError(
-                f"{self.failure(result)}; the replicas lack {self.name}.{method}, or it has other parameters there. If you have edited the"
+                f"{error}; the replicas lack {self.name}.{method}, or it has other parameters there. If you have edited the"
                 " service, restart them with the new code (see docs/how-to/change-a-service.md); otherwise give the caller their code"
             )
-        return ApplicationError(f"{self.failure(result)}; if it passed {[*known.parameters][-1]}= to {method}, {UPGRADE_NOTE}")
+        return ApplicationError(f"{error}; if it passed {[*known.parameters][-1]}= to {method}, {UPGRADE_NOTE}")
 
     def method(self, name: str) -> Method:
         """The operation or query of this name. Raises AttributeError if there is none."""
@@ -123,4 +124,4 @@ def call_decoder(methods: Mapping[str, Method]) -> Callable[[bytes], Any]:
 
 def refusal_of(service: str) -> bytes:
     """The result of a call that the service of this name cannot decode."""
-    return failure_of(ApplicationError(f"no call of the replicas' {service}{_OTHER_CODE}"), ())
+    return failure_of(ApplicationError(_BEFORE_NAME + service + _AFTER_NAME), ())
