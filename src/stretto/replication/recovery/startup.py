@@ -462,6 +462,11 @@ class Startup(Part):
 
     # Introspection
 
+    @property
+    def began_empty(self) -> bool:
+        """Whether this process has created an empty cluster because of its command line."""
+        return self._began_empty_ns is not None
+
     def metrics(self) -> dict[str, Any]:
         """See `Part`.
 
