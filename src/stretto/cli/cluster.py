@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import warnings
 from contextlib import suppress
 from functools import partial
@@ -135,14 +134,15 @@ def down(directory: Path) -> None:
     from stretto.runtime.local.cluster import LocalCluster
     from stretto.runtime.server.final_checkpoint import has_left_calls
 
-    cluster, began_s = LocalCluster(directory), time.time()
+    cluster = LocalCluster(directory)
+    running = [index for index in range(cluster.config.n) if cluster.pid_files[index].pid() is not None]
     with progress_line(start="waiting for the replicas to stop"):
         ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
     echo(f"{_count(ended)} ended" if ended else "no replica was stopped" if others else "no replica was running")
     for line in others:
         echo(line, err=True)
-    if left := [cluster.name(index) for index in range(cluster.config.n) if has_left_calls(cluster.logs[index], began_s)]:
+    if left := [cluster.name(index) for index in running if has_left_calls(cluster.data[index])]:
         advice = "if you edit their methods, first stop the clients, and run up and down once more with the old code"
         echo(f"warning: calls remain in the log of {', '.join(left)}, and the next start executes them again; {advice}", err=True)
 

@@ -18,6 +18,7 @@ from stretto.replication.messages import StoredChunk
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports, user_of
+from stretto.runtime.server.final_checkpoint import has_left_calls
 from stretto.runtime.system.pid_file import PidFile
 from stretto.security.keys import new_keyring, write_keys
 from stretto.storage.backup import read_header, read_records
@@ -26,7 +27,7 @@ from waiting import wait_for
 pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 
 SERVICE = """
-import os, pathlib, sys, time
+import os, pathlib, socket, sys, time
 from stretto import Cell, Service, operation, query
 from stretto.storage.files import NoSpace
 from stretto.storage.store import Compaction
@@ -57,6 +58,9 @@ def faulty_chunks(compaction, chunks=Compaction._chunks):
 
 if "--data" in sys.argv:
     Compaction._chunks = faulty_chunks
+    if (FOLDER / "service with a socket").exists():
+        own = socket.socket(type=socket.SOCK_DGRAM)
+        own.bind(("127.0.0.1", 0))
 """
 
 
@@ -191,24 +195,31 @@ def test_a_signal_during_the_final_checkpoint_loses_no_call(start, till, keys, t
     assert call(cluster, till.total) == len(acknowledged)
 
 
-def test_a_full_disk_at_the_stop_loses_no_call(start, till, tmp_path):
+def test_a_full_disk_at_the_stop_loses_no_call(start, till, tmp_path, capsys):
     cluster = start()
     call(cluster, till.charge)
     (tmp_path / "full").touch()
-    cluster.stop()
+    assert run(["cluster", "down", str(cluster.directory)]) == 0
+    assert "calls remain in the log of replica 0" in capsys.readouterr().err
     assert "no final checkpoint" in cluster.logs[0].read_text()
     assert "replica ends" in cluster.last_line(0)
     (tmp_path / "full").unlink()
     cluster.start()
     assert call(cluster, till.total) == 1
+    assert not has_left_calls(cluster.data[0])
 
 
-def test_systemd_and_cluster_down_wait_for_a_slow_checkpoint(start, till, tmp_path, monkeypatch):
+@pytest.mark.parametrize("case", ["service with a socket", "release without a marker"])
+def test_systemd_and_cluster_down_wait_for_a_slow_checkpoint(start, till, tmp_path, monkeypatch, case):
+    (tmp_path / case).touch()
     wait = PidFile.wait
 
     def time_out_once(process, seconds):
         monkeypatch.setattr(PidFile, "wait", finish_checkpoint)
         wait_for(lambda: "final checkpoint" in cluster.last_line(0), "no checkpoint is begun")
+        cluster.logs[0].write_text("the service prints a line\n")
+        if case == "release without a marker":
+            (cluster.data[0] / "final-checkpoint.unfinished").unlink()
         return False
 
     def finish_checkpoint(process, seconds):

@@ -5,11 +5,9 @@ The log is durable before this begins, and is removed only when the checkpoint i
 
 from __future__ import annotations
 
-from collections import deque
+import os
 from contextlib import suppress
 from pathlib import Path
-
-import msgspec
 
 from stretto.core.node import CheckpointingReplica, Node
 from stretto.core.user_code import EditableReplica
@@ -18,11 +16,14 @@ from stretto.runtime.server.lifecycle import ended_by_signals, logger, report
 from stretto.runtime.server.sd_notify import extend_timeout
 from stretto.storage.files import NoSpace, StorageFailure
 
-_WRITING = "writes its final checkpoint"
-_NOT_WRITTEN = "no final checkpoint"
-_CALLS_LEFT = "uncommitted calls remain in the log"
-_LAST_LINES = 20
-"""The number of lines at the end of a log that cover a stop."""
+_MARKER = "final-checkpoint.unfinished"
+"""An empty file in the data directory, from the beginning of a final checkpoint until that holds all calls.
+
+Because of its suffix, the next start removes it, in earlier releases too.
+"""
+
+_INODE_COLUMN = 9
+"""The column of /proc/net/udp that identifies a socket."""
 
 TIMEOUT_S = 600
 """How long systemd and `stretto cluster down` wait for the checkpoint before they kill the replica, in seconds."""
@@ -32,11 +33,15 @@ async def write_final_checkpoint(node: Node, disk: Disk) -> None:
     """Replace the log of a node whose host is closed. Raises StorageFailure if the disk fails, unless it is only full."""
     if not isinstance(node, CheckpointingReplica) or node.standing is None:
         return None
+    marker = Path(disk.place, _MARKER)
+    with suppress(OSError):  # only `cluster down` needs it
+        marker.touch(0o600)
     if disk.is_short_of_space:  # the checkpoint may be larger than the log, and the next start needs space for a copy
         return _warn("the disk is full")
-    if isinstance(node, EditableReplica) and (methods := node.edit_check.uncommitted_methods()):
-        report(_CALLS_LEFT, {"methods": methods})
-    report(_WRITING, {"position": node.state.committed})
+    methods = node.edit_check.uncommitted_methods() if isinstance(node, EditableReplica) else []
+    if methods:
+        report("uncommitted calls remain in the log", {"methods": methods})
+    report("writes its final checkpoint", {"position": node.state.committed})
     extend_timeout(TIMEOUT_S)
     try:
         with ended_by_signals(lambda number: None) as signals:  # a thread cannot be interrupted
@@ -53,32 +58,34 @@ async def write_final_checkpoint(node: Node, disk: Disk) -> None:
         raise
     except Exception as error:  # no memory or thread, or a state machine that cannot take a snapshot
         _warn(repr(error))
+    else:
+        if not methods:
+            with suppress(OSError):
+                marker.unlink()
     return None
 
 
-def is_being_written(log: Path) -> bool:
-    """Whether the last line of a replica's log announces its final checkpoint. That tells a slow stop from a hung process."""
+def is_being_written(pid: int, data: Path) -> bool:
+    """Whether this process writes a final checkpoint into this directory. That tells a slow stop from a hung process.
+
+    Earlier releases make no marker. They too close their ports before the checkpoint, and the directory after it. The ports alone are not
+    enough, since a service may have a socket of its own.
+    """
+    opened = set()
     try:
-        with log.open("rb") as lines:
-            return any(_WRITING.encode() in line for line in deque(lines, maxlen=1))
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):  # it was closed meanwhile
+                opened.add(str(descriptor.readlink()))
+        _, *rows = Path(f"/proc/{pid}/net/udp").read_text(encoding="ascii").splitlines()
     except OSError:
-        return False
+        return os.path.exists(data / _MARKER)
+    has_port = any(f"socket:[{row.split()[_INODE_COLUMN]}]" in opened for row in rows)
+    return str(data.resolve()) in opened and (os.path.exists(data / _MARKER) or not has_port)
 
 
-class _LogLine(msgspec.Struct):
-    time_s: float
-    event: str
-
-
-def has_left_calls(log: Path, since_s: float) -> bool:
-    """Whether a replica has stopped after this time, in seconds since 1970, with calls that its next start must replay."""
-    with suppress(OSError), log.open("rb") as lines:
-        for text in deque(lines, maxlen=_LAST_LINES):
-            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # the service may print too
-                line = msgspec.json.decode(text, type=_LogLine)
-                if line.time_s >= since_s and line.event in (_CALLS_LEFT, _NOT_WRITTEN):
-                    return True
-    return False
+def has_left_calls(data: Path) -> bool:
+    """Whether the replica of this directory has stopped in order, but with calls that its next start must replay."""
+    return os.path.exists(data / _MARKER)
 
 
 def _interrupt(number: int) -> None:
@@ -87,4 +94,4 @@ def _interrupt(number: int) -> None:
 
 def _warn(reason: str) -> None:
     advice = "the data is intact; the next start replays the log, so keep the service and its libraries unchanged until then"
-    logger.warning(_NOT_WRITTEN, extra={"details": {"reason": reason, "advice": advice}})
+    logger.warning("no final checkpoint", extra={"details": {"reason": reason, "advice": advice}})
