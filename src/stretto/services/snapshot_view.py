@@ -6,14 +6,14 @@ values from there, and all others from the containers as they are now.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Annotated, Any
 
 import msgspec
 
 from stretto.core.state_machine import encode
 from stretto.services.sharded_dict import LARGE, PartedDict, values_of
-from stretto.services.sorted_keys import OrderedKeys, in_order
+from stretto.services.sorted_keys import BucketSort, OrderedKeys
 from stretto.services.undo_log import Step, insert
 
 
@@ -71,7 +71,7 @@ class ContainerPast:
         return None
 
     def free(self) -> bool:
-        """Free some of the noted changes, after the last read. Returns whether more remain."""
+        """Free some of the noted changes and sorted keys, after the last read. Returns whether more remain."""
         return False
 
 
@@ -97,7 +97,7 @@ class SortedPast(ContainerPast):
             self._gone.add(key)
 
     def free(self) -> bool:
-        return type(self._previous) is PartedDict and self._previous.pop_part()
+        return (type(self._previous) is PartedDict and self._previous.pop_part()) or self._gone.free()
 
     def _present(self) -> OrderedKeys:
         """All keys that have not changed since, and maybe others."""
@@ -137,22 +137,21 @@ class UnsortedPast(SortedPast):
 
     def __init__(self, container: Any, decode: Callable[[bytes], Any]) -> None:
         super().__init__(container, decode)
-        self._order = OrderedKeys()
-        self._sorting: Iterator[list[Any]] | None = None
+        self._order: OrderedKeys | None = None
+        self._sort: BucketSort | None = None  # a small mapping is sorted at once
 
     def prepare(self) -> bool:
-        if self._sorting is None:
+        if self._order is None:
             items = self._container._items
-            if type(items) is dict:
-                self._order.extend(items)
-            self._sorting = iter(()) if type(items) is dict else in_order(items.parts())
-        keys = next(self._sorting, None)
-        if keys is None:
-            return True
-        self._order.extend(keys)
-        return False
+            self._sort = None if type(items) is dict else BucketSort(items.parts())
+            self._order = OrderedKeys(items) if self._sort is None else self._sort.order
+        return self._sort is None or not self._sort.step()
+
+    def free(self) -> bool:
+        return super().free() or (self._sort is not None and self._sort.free())
 
     def _present(self) -> OrderedKeys:
+        assert self._order is not None
         return self._order
 
 

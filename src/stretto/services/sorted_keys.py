@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import islice
 from sys import maxsize
 from typing import Any
 
@@ -17,8 +17,12 @@ from stretto.services.interruption import keep_whole
 keep_whole(__name__)
 
 _MAX_CHUNK = 512
-_STEP = 8
-"""The maximum number of keys that `in_order` takes from one list at a time."""
+
+_MAX_BUCKET, _NEW_BUCKET = 2_048, 256
+"""The number of keys at which a bucket of a `BucketSort` is split, and in each bucket that results."""
+
+_FREED_AT_ONCE = 8_192
+"""The most keys that one call of `free` drops. Each takes a cache miss, so five million at once would take tenths of a second."""
 
 
 class OrderedKeys:
@@ -136,26 +140,58 @@ class OrderedKeys:
             found += self._chunks[chunk_index][: count - len(found)]
         return found[:count]
 
+    def free(self) -> bool:
+        """Drop some keys, to free the index in steps; it must not be used afterwards. Returns whether more remain."""
+        count = _FREED_AT_ONCE // _MAX_CHUNK
+        del self._chunks[-count:], self._bounds[-count:]
+        return bool(self._chunks)
+
     def _find(self, key: Any) -> tuple[int, int]:
         chunk_index = bisect_right(self._bounds, key)
         return chunk_index, bisect_left(self._chunks[chunk_index], key)
 
 
-def in_order(parts: Iterable[Iterable[Any]]) -> Iterator[list[Any]]:
-    """Yield the keys of all parts in order, in short lists, so that no step takes long. While the parts are sorted, the lists are empty."""
-    runs = []
-    for part in parts:
-        runs.append(sorted(part))
-        yield []
-    starts = [0] * len(runs)
-    while True:
-        steps = [run[start + _STEP - 1] for run, start in zip(runs, starts, strict=True) if start + _STEP <= len(run)]
-        if steps:
-            bound = min(steps)  # no list has more than _STEP keys up to it
-            ends = [bisect_right(run, bound, start) for run, start in zip(runs, starts, strict=True)]
+class BucketSort:
+    """Sorts the distinct keys of many `parts` into `order`, in steps whose length does not depend on the number of parts.
+
+    A step copies one part, distributes its keys over buckets by range, or sorts one bucket. Invariant: `_buckets[i]` holds the keys
+    that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist.
+    """
+
+    def __init__(self, parts: Iterable[Iterable[Any]]) -> None:
+        self.order = OrderedKeys()
+        self._parts = iter(parts)
+        self._pending: list[Any] = []  # the rest of the current part, which may change between two steps
+        self._buckets: list[list[Any]] = [[]]
+        self._bounds: list[Any] = []
+
+    def step(self) -> bool:
+        """Do the next step. Returns False if there is none, and `order` is complete."""
+        if self._pending:
+            self._distribute()
+        elif (part := next(self._parts, None)) is not None:
+            self._pending = list(part)
+        elif self._buckets:
+            self.order.extend(self._buckets[0])
+            del self._buckets[0], self._bounds[:1]
         else:
-            ends = list(map(len, runs))
-        yield sorted(chain.from_iterable(run[start:end] for run, start, end in zip(runs, starts, ends, strict=True)))
-        if not steps:
-            return
-        starts = ends
+            return False
+        return True
+
+    def _distribute(self) -> None:
+        pending, buckets, bounds = self._pending, self._buckets, self._bounds
+        for _ in range(min(len(pending), _MAX_BUCKET)):
+            key = pending.pop()
+            bucket = buckets[index := bisect_right(bounds, key)]
+            bucket.append(key)
+            if len(bucket) == _MAX_BUCKET:
+                bucket.sort()
+                buckets[index : index + 1] = [bucket[start : start + _NEW_BUCKET] for start in range(0, _MAX_BUCKET, _NEW_BUCKET)]
+                bounds[index:index] = bucket[_NEW_BUCKET::_NEW_BUCKET]
+                return
+
+    def free(self) -> bool:
+        """As `OrderedKeys.free`, whether the sort is complete or not."""
+        count = _FREED_AT_ONCE // _MAX_BUCKET
+        del self._buckets[-count:], self._bounds[-count:]
+        return bool(self._buckets) or self.order.free()

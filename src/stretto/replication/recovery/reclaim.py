@@ -27,7 +27,7 @@ INTERVAL_NS = 1_000_000_000
 """The time between two checks. Followers also get this long to fetch the entries before the checkpoint."""
 
 _STEP_NS = 1_000_000
-"""The pause between two steps of dropping entries."""
+"""The pause between two steps of dropping entries, or of freeing a checkpoint."""
 
 _UNDO_BYTES = 256
 """The undo data that any operation may have without counting as a deletion."""
@@ -92,7 +92,7 @@ class Reclaimer(Part):
         self._is_active = is_active
         self._detector: ShrinkDetector | None = None
         self._target: int | None = None  # while reclaiming, the position that a checkpoint has to cover
-        self.timers = {"reclaim": self.on_timer, "drop": self._drop}
+        self.timers = {"reclaim": self.on_timer, "drop": self._drop, "free": self._free}
 
     def enter_view(self) -> None:
         self.start()
@@ -108,6 +108,7 @@ class Reclaimer(Part):
         assert self._detector is not None
         state = self.state
         self.port.set_timer("reclaim", INTERVAL_NS)
+        self._free()
         if not self._is_active() or state.arrival is not None:
             return
         if self._target is not None and self._reader.last_read >= self._target:
@@ -124,6 +125,11 @@ class Reclaimer(Part):
             if state.checkpoint is not None and state.checkpoint.position >= self._target:
                 state.checkpoint.is_read = True
                 self._reader.begin()
+
+    def _free(self) -> None:
+        """Each commit frees a part of the checkpoints that have been read, but a quiet cluster has too few commits for a large one."""
+        if self.state.checkpoints.free_some():
+            self.port.set_timer("free", _STEP_NS)
 
     def _drop(self) -> None:
         if not self._is_active():

@@ -87,6 +87,7 @@ class Checkpoints:
         "readers",
         "replaced",
         "size",
+        "steps",
         "uncommitted",
         "upgrade_written",
         "without_undo",
@@ -105,6 +106,8 @@ class Checkpoints:
         self.without_undo = 0
         self.upgrade_written: int | None = 0
         self.has_work = False
+        self.steps = 0
+        """The number of calls of `read` so far."""
         self.horizon = 0
         """A peer that lacks this position catches up faster by a checkpoint; see `stretto.replication.recovery.replay_limit`."""
         self.longest_pause_ns = 0
@@ -225,6 +228,7 @@ class Checkpoints:
         msgspec.DecodeError if the cursor is invalid.
         """
         began_ns = self.clock()
+        self.steps += 1
         if self.readers.get(who) is not checkpoint:
             self._stop_reading(who)
             self.readers[who] = checkpoint
@@ -287,6 +291,12 @@ class Checkpoints:
         self.droppable = max(self.droppable, position)
         self.has_work = True
 
+    def free_some(self) -> bool:
+        """Free a part of the checkpoints whose reading has ended. Returns whether more remains."""
+        if self._freed and not self._freed[-1].free():
+            self._freed.pop()
+        return bool(self._freed)
+
     def drop_some(self) -> bool:
         """Drop some old entries and undo data, as a commit would. Returns whether another call may drop more."""
         undone, end = self.relieve(0, 0)
@@ -312,8 +322,7 @@ class Checkpoints:
         limit = min([self.droppable, noted, *self.kept_after.values()])
         if limit >= self.droppable or limit - start >= AT_ONCE:
             end = self._reach(start, limit, most)
-        if self._freed and not self._freed[-1].free():
-            self._freed.pop()
+        self.free_some()
         has_more = self.droppable > end or self.newest.position > max(self.without_undo, end)
         self.has_work = has_more or bool(self.readers or self._freed)
         return range(begin, self.without_undo), end
