@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from stretto.core.node import Message
@@ -10,21 +10,26 @@ from stretto.replication.messages import StoredChunk
 from stretto.replication.rsm.state import TRIMMED_LOG_BYTES, ReplicatedState
 
 
-def with_whole_checkpoints(records: Sequence[Message]) -> Iterator[Message]:
+def with_whole_checkpoints(records: Sequence[Message], on_left_out: Callable[[], None] = lambda: None) -> Iterator[Message]:
     """Yield the records, with each checkpoint's chunks together in the place of its last one. Leave out those of interrupted transfers.
 
     So the state can be discarded at a first chunk. A second iteration reads the chunks, and none is held.
+    `on_left_out` is called at the end if a transfer was interrupted.
     """
-    second, consumed, first = iter(records), 0, 0
+    second, consumed, first, unfinished = iter(records), 0, 0, 0
     for index, record in enumerate(records):
         if isinstance(record, StoredChunk):
             if not record.place:
                 first = index
+                unfinished += 1
             if record.following is not None:
                 continue
             yield from (chunk for chunk in islice(second, first - consumed, index - consumed) if isinstance(chunk, StoredChunk))
             first = consumed = index
+            unfinished -= 1
         yield record
+    if unfinished:
+        on_left_out()
 
 
 class LogTrimmer:

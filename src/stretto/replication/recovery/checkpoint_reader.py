@@ -79,7 +79,7 @@ class CheckpointReader(Part):
         if checkpoint is None or checkpoint is self.checkpoint or self.state.arrival is not None:
             return
         is_compared = checkpoint.is_read or (self.port.durable and self.state.checkpoints.upgrade_written is None)
-        is_overdue = self.port.durable and self.last_read < self.overdue <= checkpoint.position
+        is_overdue = self.port.durable and (self.last_read < self.overdue <= checkpoint.position or self.state.checkpoints.has_stale_copy)
         if is_compared and self._is_only_for_disk:
             self._end()
         if self.checkpoint is not None or not (is_compared or is_overdue):
@@ -156,6 +156,7 @@ class CheckpointReader(Part):
     def _finish(self, checkpoint: Checkpoint) -> None:
         self.state.checkpoints.measure(self._size, checkpoint.head.log_bytes)
         self.last_read = checkpoint.position
+        self.state.checkpoints.has_stale_copy = False
         if self._writer is not None and self.state.checkpoints.upgrade_written is None:
             self.state.checkpoints.upgrade_written = self._writer.written
         is_compared = not self._is_only_for_disk
@@ -182,5 +183,5 @@ class CheckpointReader(Part):
 
     def snapshot(self) -> Any:
         checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
-        reading = position, self.place, self._is_only_for_disk
+        reading = position, self.place, self._is_only_for_disk, self.port.durable and checkpoints.has_stale_copy
         return [checkpoints.size, checkpoints.upgrade_written, *reading, self._has_begun, self.last_read, self.overdue]
