@@ -6,7 +6,7 @@
         send(job.value)                                # done when the block ends; tried again if it raises
 
 A worker has a job for the time of its lease, which is renewed while the block runs. If the worker dies or fails, another one gets the job.
-A job that was tried too often goes to the queue "mail/dead".
+A job that was tried too often goes to the queue "mail/dead", and the replicas log that.
 """
 
 from __future__ import annotations
@@ -15,11 +15,15 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
 from enum import Enum
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, ClassVar, TypeVar
+from weakref import WeakKeyDictionary
 
 import msgspec
 
+from stretto.batteries.dead_jobs import DEAD as DEAD
+from stretto.batteries.dead_jobs import DeadJobScan
 from stretto.batteries.keepalive import async_block, block, milliseconds, renewing, renewing_async, unless_cancelled
 from stretto.batteries.lease_calls import AsyncGrant, Call, Grant, now, origin_of, origin_of_async
 from stretto.batteries.waiting import AsyncWait, Expiry, Wait
@@ -28,16 +32,16 @@ from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, StrettoError
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
+from stretto.services.definition import ServiceContext
 from stretto.services.service import Service, operation, query
 
 T = TypeVar("T")
 
-DEAD = "/dead"
-"""The suffix of the queue that receives the jobs which were tried too often."""
-
 MAX_PRIORITY = 1_000_000_000
 MAX_ATTEMPTS = 10
 LONGEST_MS = 86_400_000
+"""The limit of a lease and of a worker's pause, and below cluster version 4 also of a delay."""
+MAX_DELAY_MS = 366 * LONGEST_MS
 _LONGEST_WAIT_MS = 60_000
 _MOVED = 10
 """The number of due jobs that one `take_job` makes ready, at most."""
@@ -49,6 +53,10 @@ Without a limit, jobs that keep coming due in other queues would make it wait fo
 _LONGEST_PAUSE_S = 1.0
 """The longest pause between the calls of the first waiter, in seconds. No event announces a job that is put or returned with a delay."""
 _MIN_BOUND, _MAX_BOUND = -(1 << 62), 1 << 62
+_TOPIC_PREFIX = "queue "
+
+_scans = WeakKeyDictionary[ServiceContext, DeadJobScan]()
+"""By service. A scan is no replicated state, so it cannot be an attribute."""
 
 
 class BadTime(ApplicationError):
@@ -99,7 +107,7 @@ class Queues(Service):
 
     @operation
     def put_job(self, queue: str, value: bytes, priority: int = 0, delay_ms: int = 0) -> int:
-        """Put a job into a queue, to be taken after `delay_ms` milliseconds. Returns its number."""
+        """Put a job into a queue, to be taken after `delay_ms` milliseconds, a year at most. Returns its number."""
         if abs(priority) > MAX_PRIORITY:
             raise BadTime(f"a priority of {priority}; at most {MAX_PRIORITY:,} is possible, and as much below 0")
         number = self.job_numbers.value + 1
@@ -153,6 +161,21 @@ class Queues(Service):
         """The number of a queue's jobs that are ready. A job that has become due counts only after a `take_job`."""
         return self.jobs_ready.count((queue, _MIN_BOUND, 0), (queue, _MAX_BOUND, 0))
 
+    @staticmethod
+    def __stretto_log_line__(topic: str, value: bytes) -> str | None:
+        """See `stretto.core.monitored_service`."""
+        if topic.endswith(DEAD) and topic.startswith(_TOPIC_PREFIX):
+            with suppress(msgspec.DecodeError):  # only the event of a job that was given up has a number
+                number = msgspec.msgpack.decode(value, type=int)
+                return f"job {number} has failed {MAX_ATTEMPTS} times, and is now in the queue {topic.removeprefix(_TOPIC_PREFIX)!r}"
+        return None
+
+    def __stretto_metrics__(self) -> dict[str, int]:
+        """See `stretto.core.monitored_service`."""
+        if not hasattr(self, "jobs_ready"):  # a subclass has not called `__init__`
+            return {}
+        return {"dead_jobs": _scans.setdefault(self.__stretto_context__, DeadJobScan()).step(self.jobs_ready)}
+
     def __has(self, number: int, attempt: int) -> bool:
         later = self.jobs_later.get(number)
         return later is not None and later.job.attempt == attempt
@@ -162,10 +185,14 @@ class Queues(Service):
             self.__postpone(job, delay_ms)
         else:
             self.jobs_ready[job.queue, -job.priority, job.number] = job
-            self.publish(topic_of(job.queue))
+            # `__retry` renames the queue even when the last attempt renews its lease. Only here is the job given up.
+            self.publish(topic_of(job.queue), job.number if job.attempt == MAX_ATTEMPTS else None)
 
     def __postpone(self, job: Job, delay_ms: int) -> None:
-        _check_time(delay_ms)
+        if self.__stretto_context__.cluster_version < 4:
+            _check_time(delay_ms)
+        elif not 0 < delay_ms <= MAX_DELAY_MS:
+            raise BadTime(f"a delay of {delay_ms} ms; 0 ms to a year are possible")
         due_ns = self.now_ns + delay_ms * 1_000_000
         self.jobs_later[job.number] = Later(due_ns, job)
         self.jobs_by_time.add((due_ns, job.number))
@@ -191,7 +218,7 @@ def _check_time(time_ms: float) -> None:
 
 def topic_of(queue: str) -> str:
     """The topic of the events that say that a queue has a job."""
-    return f"queue {queue.value if isinstance(queue, Enum) else queue}"  # the service gets the value
+    return f"{_TOPIC_PREFIX}{queue.value if isinstance(queue, Enum) else queue}"  # the service gets the value
 
 
 class _Overdue:
@@ -214,15 +241,42 @@ def _with_pause(taken: T) -> tuple[T, float]:
     return taken, min(taken / 1_000, _LONGEST_PAUSE_S) if isinstance(taken, int) else 0
 
 
+def _check_options(lease: float, retry: float, backoff: float) -> None:
+    _check_time(milliseconds(lease))
+    _check_time(milliseconds(retry) or 1)
+    if not 1 <= backoff < inf:
+        raise ValueError(f"backoff={backoff}; it multiplies the pause after each attempt, so it must be finite and at least 1")
+
+
+def _retry_pause_s(job: Job, retry: float, backoff: float) -> float:
+    """The pause after a failed attempt. There is none after the last, since the job would be hidden from its dead queue meanwhile."""
+    if not retry or (job.attempt >= MAX_ATTEMPTS and not job.queue.endswith(DEAD)):
+        return 0
+    try:
+        return min(retry * float(backoff) ** (job.attempt - 1), LONGEST_MS / 1_000)
+    except OverflowError:  # a dead queue does not limit the attempts
+        return LONGEST_MS / 1_000
+
+
 def _return_call(job: Job, delay_s: float) -> Call:
     return Queues.return_job, job.number, job.attempt, round(delay_s * 1_000)
 
 
 @block
 def take(
-    cluster: Cluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
+    cluster: Cluster,
+    queue: str,
+    lease: float = 60.0,
+    retry: float = 1.0,
+    timeout: float | None = None,
+    longest: float = 3_600.0,
+    *,
+    backoff: float = 1.0,
 ) -> Iterator[Job]:
     """Take a job, and finish it when the block ends. If that raises, the job is tried again after `retry` seconds.
+
+    `backoff`: the factor by which that pause grows with each further attempt, up to a day. After ten attempts, the job moves to the dead
+    queue. By default their pauses add up to 9 seconds; with `retry=60, backoff=2`, to 8.5 hours.
 
     `lease`: for how many seconds no other worker gets the job if this process dies. It is renewed while the block runs, but not after
     `longest` seconds: a block that never ends loses its job when that lease ends. Raises JobLost at the end of the block if others may
@@ -231,8 +285,7 @@ def take(
     Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds. The wait outlasts an outage; if that lasts until the
     timeout, the last call's OutcomeUnknown is raised. Such a call may take a job until `lease` has passed.
     """
-    _check_time(milliseconds(lease))
-    _check_time(milliseconds(retry) or 1)
+    _check_options(lease, retry, backoff)
     topic, overdue = topic_of(queue), _Overdue(queue, timeout)
     with closing(Wait(topic, topic, timeout)) as wait:
         while isinstance(taken := wait.attempt(cluster, partial(_take, cluster, queue, lease)), int):
@@ -248,7 +301,7 @@ def take(
             yield job
     except BaseException as error:
         with suppress(StrettoError):  # then its lease ends by itself
-            grant.end(*_return_call(job, retry), persists=isinstance(error, Exception))
+            grant.end(*_return_call(job, _retry_pause_s(job, retry, backoff)), persists=isinstance(error, Exception))
         raise
     if not grant.end(Queues.finish_job, job.number, job.attempt):
         raise _lost(job)
@@ -256,11 +309,17 @@ def take(
 
 @async_block
 async def take_async(
-    cluster: AsyncCluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
+    cluster: AsyncCluster,
+    queue: str,
+    lease: float = 60.0,
+    retry: float = 1.0,
+    timeout: float | None = None,
+    longest: float = 3_600.0,
+    *,
+    backoff: float = 1.0,
 ) -> AsyncIterator[Job]:
     """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
-    _check_time(milliseconds(lease))
-    _check_time(milliseconds(retry) or 1)
+    _check_options(lease, retry, backoff)
     topic, overdue = topic_of(queue), _Overdue(queue, timeout)
     with closing(AsyncWait(topic, topic, timeout)) as wait:
         while isinstance(taken := await wait.attempt(cluster, partial(_take_async, cluster, queue, lease)), int):
@@ -276,7 +335,7 @@ async def take_async(
             yield job
     except BaseException as error:
         with suppress(StrettoError):  # then its lease ends by itself
-            await grant.end(*_return_call(job, retry), persists=isinstance(error, Exception))
+            await grant.end(*_return_call(job, _retry_pause_s(job, retry, backoff)), persists=isinstance(error, Exception))
         raise
     if not await grant.end(Queues.finish_job, job.number, job.attempt):
         raise _lost(job)
