@@ -28,3 +28,18 @@ def test_a_packed_list_does_what_a_list_does(growth: float) -> None:
         start, stop = sorted(random.choices(range(len(plain) + 1), k=2))
         assert packed.slice(start, stop) == plain[start:stop]
         assert (len(packed), list(packed), list(reversed(packed))) == (len(plain), plain, plain[::-1])
+
+
+def test_a_splice_does_what_assigning_to_a_slice_does():
+    random = Random(5)
+    for _ in range(300):
+        plain = [b"%d" % number for number in range(random.randrange(70))]
+        packed = PackedList(plain.copy())
+        for _ in range(5):
+            for number in range(random.randrange(12)):
+                plain.insert(0, b"left %d" % number)
+                packed.appendleft(plain[0])
+            start, stop = sorted(random.choices(range(len(plain) + 1), k=2))
+            plain[start:stop] = values = [b"new %d" % number for number in range(random.randrange(12))]
+            packed.splice(start, stop, values)
+            assert (len(packed), list(packed)) == (len(plain), plain)

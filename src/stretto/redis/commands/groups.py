@@ -6,6 +6,7 @@ As in Redis, a group's read does not count as a change of the key for WATCH or f
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 
 from stretto.redis.commands.arguments import MAX_INTEGER, fail, integer
 from stretto.redis.commands.streams import LAST_ID, bound, following, id_text, is_id, parse_id, read_request, rows
@@ -236,7 +237,7 @@ def xpending(database: Database, key: bytes, name: bytes, *arguments: bytes) -> 
         return []
     now_ms = database.space.now_ms
     found: list[Reply] = []
-    for entry_id in owner.pending.range(first, last, None if min_idle_ms > 0 else count):
+    for entry_id in islice(owner.pending.span(first, last), None if min_idle_ms > 0 else count):
         if len(found) == count:
             break
         consumer, since_ms, deliveries = group.pending.items[entry_id]

@@ -186,15 +186,9 @@ def lpos(database: Database, key: bytes, element: bytes, *options: bytes) -> Rep
                 longest = natural(value, "ERR MAXLEN can't be negative")
             case _:
                 raise SyntaxFailure
-    items = database.read(key, List)
-    size = len(items)
-    found = list(items.find(element, reverse=rank < 0))
-    if longest:
-        found = [position for position in found if (position if rank > 0 else size - 1 - position) < longest]
-    found = found[abs(rank) - 1 :]
-    if count is None:
-        return found[0] if found else None
-    return found[:count] if count else found
+    matches = database.read(key, List).find(element, reverse=rank < 0, limit=longest or None)
+    found = islice(matches, abs(rank) - 1, None)
+    return next(found, None) if count is None else list(islice(found, count or None))
 
 
 def _side(word: bytes) -> bool:

@@ -6,6 +6,7 @@ Every range is first turned into ranks; see `_by_rank`, `_by_score` and `_by_nam
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import islice
 from math import inf, isnan, nextafter
 
 from stretto.redis.commands.arguments import doubled, fail, floating, integer, natural, signed, span
@@ -213,7 +214,13 @@ def _limited(ranks: Ranks, offset: int, count: int, reverse: bool) -> Ranks:
 
 
 def _members(table: SortedSet, ranks: Ranks, reverse: bool = False) -> list[tuple[bytes, float]]:
-    found = [(member, score) for score, member in table.order.between(*ranks)] if ranks[0] < ranks[1] else []
+    start, stop = ranks
+    if start >= stop:
+        return []
+    if start and stop == len(table):  # `between` would count its way through all lower ranks
+        found = [(member, score) for score, member in islice(table.order.span(reverse=True), stop - start)]
+        return found if reverse else found[::-1]
+    found = [(member, score) for score, member in table.order.between(start, stop)]
     return found[::-1] if reverse else found
 
 
@@ -508,12 +515,13 @@ def _combine(database: Database, name: str, count: bytes, arguments: tuple[bytes
     weighed = list(zip(sources, weights, strict=True))
     if database.space.rules.aggregates_smallest_set_first:
         weighed.sort(key=lambda pair: len(pair[0]))  # a sum depends on the order, and Redis begins with the smallest set
+    if "inter" in name:
+        common = [member for member in min(sources, key=len) if all(member in source for source in sources)]
+        weighed = [({member: source[member] for member in common}, weight) for source, weight in weighed]
     for source, weight in weighed:
         for member, score in source.items():
             weighted = _number(score * weight)
             found[member] = aggregate(found[member], weighted) if member in found else weighted
-    if "inter" in name:
-        found = {member: score for member, score in found.items() if all(member in source for source in sources)}
     return found, with_scores
 
 

@@ -1,8 +1,8 @@
 """A compact list of byte strings with constant-time changes at both ends, for large lists.
 
 One object per string would take several times the memory of a short string. So all but a few at the
-ends are packed into chunks. All chunks hold the same number of strings, so indexing takes constant
-time.
+ends are packed into chunks. All chunks hold the same number of strings, so an index gives its chunk
+without unpacking any.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class PackedList:
         """Replace the contents."""
         end = len(values) // _CHUNK * _CHUNK
         self._left: list[bytes] = []
-        self._chunks = deque(_pack(values[start : start + _CHUNK]) for start in range(0, end, _CHUNK))
+        self._chunks = deque(_chunks_of(values, 0, end))
         self._right = values[end:]
 
     def __sizeof__(self) -> int:
@@ -57,8 +57,30 @@ class PackedList:
     def slice(self, start: int, stop: int) -> list[bytes]:
         """The values with `start` <= index < `stop`, where 0 <= `start` <= `stop` <= the length."""
         first, last = (min(max(index - len(self._left), 0) // _CHUNK, len(self._chunks)) for index in (start, stop))
-        near = [*reversed(self._left), *_texts(islice(self._chunks, first, last + 1)), *self._right]
+        near = [*reversed(self._left), *_texts(deque_slice(self._chunks, first, last + 1)), *self._right]
         return near[start - first * _CHUNK : stop - first * _CHUNK]
+
+    def splice(self, start: int, stop: int, values: list[bytes]) -> None:
+        """Replace `slice(start, stop)` by these values. Only the chunks from there to the nearer end are repacked."""
+        size, chunks = len(self), self._chunks
+        if stop <= size - max(start, len(self._right)):
+            head = self._left[::-1]
+            while len(head) < stop:
+                head += _unpack(chunks.popleft())
+            head[start:stop] = values
+            loose = len(head) % _CHUNK
+            chunks.extendleft(reversed(_chunks_of(head, loose, len(head))))
+            self._left = head[:loose][::-1]
+        elif start >= len(self._left):
+            kept = min((start - len(self._left)) // _CHUNK, len(chunks))
+            tail = [*_texts(reversed([chunks.pop() for _ in range(len(chunks) - kept)])), *self._right]
+            offset = size - len(tail)
+            tail[start - offset : stop - offset] = values
+            end = len(tail) // _CHUNK * _CHUNK
+            chunks.extend(_chunks_of(tail, 0, end))
+            self._right = tail[end:]
+        else:  # the range reaches both ends
+            self.load([*self.slice(0, start), *values, *self.slice(stop, size)])
 
     def __getitem__(self, index: int) -> bytes:
         """The value at an index that exists; -1 is the last one."""
@@ -103,6 +125,18 @@ class PackedList:
         if not self._left and self._chunks:
             self._left = _unpack(self._chunks.popleft())[::-1]
         return self._left.pop() if self._left else self._right.pop(0)
+
+
+def deque_slice(items: deque[bytes], start: int, stop: int) -> list[bytes]:
+    """`items[start:stop]`, for 0 <= `start` <= the length. The deque is walked from its nearer end."""
+    size = len(items)
+    if start <= size - stop:
+        return list(islice(items, start, stop))
+    return list(islice(reversed(items), max(size - stop, 0), size - start))[::-1]
+
+
+def _chunks_of(values: list[bytes], start: int, stop: int) -> list[bytes]:
+    return [_pack(values[first : first + _CHUNK]) for first in range(start, stop, _CHUNK)]
 
 
 def _texts(chunks: Iterable[bytes]) -> Iterator[bytes]:

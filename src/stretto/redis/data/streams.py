@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from sys import getsizeof
 from typing import Any, Final, Generic, TypeAlias, TypeVar
@@ -78,8 +78,12 @@ class Log(Generic[V]):
 
     def range(self, first: EntryId, last: EntryId, count: int | None = None, reverse: bool = False) -> list[EntryId]:
         """At most `count` IDs from `first` to `last`."""
+        return list(islice(self.span(first, last, reverse), count))
+
+    def span(self, first: EntryId, last: EntryId, reverse: bool = False) -> Iterator[EntryId]:
+        """The IDs from `first` to `last`. They must not change during the iteration."""
         time, number = last
-        return list(islice(self._order.span(first, (time, number + 1), reverse), count))
+        return self._order.span(first, (time, number + 1), reverse)
 
     def end(self, reverse: bool = False) -> EntryId:
         """The first ID, or the last one; NO_ID if there is none."""

@@ -25,7 +25,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from stretto.redis.data.packed_dict import PackedDict
-from stretto.redis.data.packed_list import PackedList
+from stretto.redis.data.packed_list import PackedList, deque_slice
 from stretto.redis.data.scan_order import ScanOrder
 from stretto.services.interruption import keep_whole
 from stretto.services.sorted_keys import OrderedKeys
@@ -501,26 +501,34 @@ class List:
 
     def drop(self, indices: Sequence[int]) -> None:
         """Remove the values at these ascending indices. The undo step holds only the removed values."""
-        items = list(self.items)
-        self._record((List._put_back, self, [(index, items[index]) for index in indices]))
-        bounds = pairwise([-1, *indices, len(items)])
-        self._refill(list(chain.from_iterable(items[after + 1 : before] for after, before in bounds)))
+        start, stop = indices[0], indices[-1] + 1
+        items = self.slice(start, stop)
+        offsets = [index - start for index in indices]
+        self._record((List._put_back, self, [(index, items[index - start]) for index in indices]))
+        self._splice(start, stop, list(chain.from_iterable(items[after + 1 : before] for after, before in pairwise(offsets))))
 
     def _put_back(self, removed: Sequence[tuple[int, bytes]]) -> None:
-        items, kept = list[bytes](), iter(self.items)
+        start, stop = removed[0][0], removed[-1][0] + 1 - len(removed)
+        items, kept = list[bytes](), iter(self.slice(start, stop))
         for index, value in removed:
-            items += islice(kept, index - len(items))
+            items += islice(kept, index - start - len(items))
             items.append(value)
-        self._refill([*items, *kept])
+        self._splice(start, stop, items)
 
-    def _refill(self, values: list[bytes]) -> None:
-        """Replace all values, without undo. A long list keeps its storage object, since earlier undo steps refer to it."""
-        items = self._kept
-        if isinstance(items, deque):
-            items.clear()
-            items.extend(values)
+    def _splice(self, start: int, stop: int, values: list[bytes]) -> None:
+        """Replace `slice(start, stop)`, without undo. A long list keeps its storage object, since earlier undo steps refer to it."""
+        items = self.items
+        if isinstance(items, PackedList):
+            items.splice(start, stop, values)
+        elif isinstance(items, deque):
+            items.rotate(-start)  # this goes the shorter way round
+            for _ in range(start, stop):
+                items.popleft()
+            items.extendleft(reversed(values))
+            items.rotate(start)
         else:
-            (self if isinstance(items, bytes) else items).load(values)
+            items[start:stop] = values
+            self.load(items)
 
     def load(self, values: Iterable[bytes]) -> None:
         """Begin with these values, without undo."""
@@ -545,15 +553,17 @@ class List:
     def slice(self, start: int, stop: int) -> list[bytes]:
         """The values with `start` <= index < `stop`, where 0 <= `start` <= `stop` <= the length."""
         items = self.items
-        return items.slice(start, stop) if isinstance(items, PackedList) else list(islice(items, start, stop))
+        if isinstance(items, PackedList):
+            return items.slice(start, stop)
+        return deque_slice(items, start, stop) if isinstance(items, deque) else items[start:stop]
 
-    def find(self, value: bytes, reverse: bool = False) -> Iterator[int]:
-        """The indices of the values that are equal to this one."""
+    def find(self, value: bytes, reverse: bool = False, limit: int | None = None) -> Iterator[int]:
+        """The indices of the values that are equal to this one, among the first `limit` values, or with `reverse` the last."""
         items = self.items
         if reverse:
             last = len(items) - 1
-            return (last - index for index, item in enumerate(reversed(items)) if item == value)
-        return (index for index, item in enumerate(items) if item == value)
+            return (last - index for index, item in enumerate(islice(reversed(items), limit)) if item == value)
+        return (index for index, item in enumerate(islice(items, limit)) if item == value)
 
 
 Value: TypeAlias = Any
