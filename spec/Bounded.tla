@@ -91,6 +91,8 @@ MinoritySuffices(M) == Cardinality(M) >= F
 
 UnmatchedRead(v, H, M) == Cardinality(H) >= Majority /\ Leader(v) \in H
 MinorityRead(v, H, M) == Cardinality(M) >= F /\ Leader(v) \in M
+FastReadWithoutLeader(v, H, M) == FastWithoutLeader(v, H) \/ IsSlow(M)
+MinorityOfFollowers(v, H, M) == Cardinality(M \ {Leader(v)}) >= F
 AlwaysMatched(r, n) == [from |-> r, view |-> n.view, log |-> n.log, isMatched |-> TRUE]
 
 Truncated(own, log) == log

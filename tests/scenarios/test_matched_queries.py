@@ -1,15 +1,18 @@
-"""A majority of equal, matched replies that includes the leader's completes a query of the adaptive protocol, and nothing less does."""
+"""A majority of equal, matched replies completes a query of the adaptive protocol, with or without the leader's. Nothing less does."""
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from acting import MS
+from epochs import Epochs
 
 from stretto.catalog import protocol
 from stretto.core.memory import MemoryBudget
-from stretto.protocols.adaptive.messages import Relay
+from stretto.protocols.adaptive.messages import AdaptiveReply, Relay
 from stretto.protocols.adaptive.path_choice import PathChoice
-from stretto.replication.messages import Heartbeat, Prepare, Query, QueryReply, Request
+from stretto.replication.messages import Heartbeat, NewEpoch, Prepare, Query, QueryReply, Request, StartViewChange, ViewBegins
 from stretto.testing.stage import Stage
 
 
@@ -53,8 +56,9 @@ class Cluster(Stage):
         self.lose(kind)
 
     def write(self, client, letter, replicas):
-        self.call(client, letter)
+        handle = self.call(client, letter)
         self.deliver_only(Request, replicas)
+        return handle
 
     def match(self, followers):
         """Let these followers match the leader's log. Their acknowledgements are lost, so nothing is committed."""
@@ -122,8 +126,77 @@ def test_a_deposed_leader_and_its_minority_complete_no_query(n):
     assert cluster.read(minority) is None
 
 
-def test_matched_followers_without_the_leader_complete_no_query():
-    assert Cluster().read((1, 2)) is None
+@pytest.mark.parametrize("n", [3, 5])
+def test_matched_followers_complete_a_query_without_the_leader(n):
+    cluster = Cluster(n)
+    cluster.write(cluster.first, b"a", range(n))
+    cluster.match(range(1, n))
+    assert cluster.read(range(n // 2, n)) == b"a"
+
+
+def test_followers_do_not_miss_a_write_that_completed_on_the_slow_path():
+    cluster = Cluster(5)
+    cluster.replicas[0].slow_path.activate()
+    write = cluster.write(cluster.first, b"a", [0])
+    cluster.deliver_only(Prepare, (1, 2))
+    cluster.deliver(AdaptiveReply)
+    assert cluster.results[write] == b"a"
+    assert cluster.read((4, 3, 2)) is None
+
+
+def test_a_late_prepare_does_not_hide_a_write_that_completed_on_the_fast_path():
+    """If the followers cut their logs to that Prepare, they would be a matched majority without the write."""
+    cluster = Cluster()
+    cluster.write(cluster.first, b"a", range(3))
+    leader = cluster.replicas[0]
+    for follower in 1, 2:
+        leader.leader_log.send_log(follower, leader.state.log.last)
+    write = cluster.write(cluster.second, b"b", range(3))
+    cluster.deliver(AdaptiveReply)
+    assert cluster.results[write] == b"ab"
+    assert cluster.deliver(Prepare) == 2
+    assert cluster.read((1, 2)) is None
+
+
+def test_a_superquorum_without_the_leader_completes_no_query():
+    cluster = Cluster(5)
+    cluster.write(cluster.first, b"a", range(1, 5))
+    assert cluster.read(range(1, 5)) is None
+
+
+def test_an_entry_that_a_query_has_shown_survives_its_loss_by_a_fenced_leader():
+    cluster = Cluster(durable=True)
+    leader = cluster.replicas[0]
+    leader.slow_path.activate()
+    fence = StartViewChange(leader.group.incarnations, leader.view + 1)
+    synced = [*cluster.ports[0].records, fence]
+    cluster.write(cluster.first, b"a", [0])
+    cluster.deliver(Prepare)
+    cluster.lose()
+    assert cluster.read((1, 2)) == b"a"
+    for address in 0, 1, 2, cluster.first.port.address:
+        cluster.crash(address)
+    cluster.ports[0].records[:] = synced
+    assert cluster.restart(0).state.machine.text == b""
+    cluster.restart(2)
+    cluster.run(600 * MS)
+    assert cluster.read((0, 2)) == b"a"
+
+
+def test_followers_that_missed_the_end_of_their_epoch_complete_no_query():
+    epochs = Epochs(protocol("adaptive"), 3, Text)
+    old, reader = epochs.last, epochs.client()
+    old.call(reader, b"a")
+    old.run(50 * MS)
+    new = "127.0.0.1", 9_999
+    epochs.wait_to_join(new)
+    old.run = partial(old.run, keep=lambda flight: not isinstance(flight.message, ViewBegins | NewEpoch))
+    assert not epochs.reconfigure(*old.config.places[:2], new)
+    assert [replica.group.successor is not None for replica in old.replicas] == [True, False, False]
+    handle = old.call(reader, b"", reads=True)
+    assert old.deliver(Query) == 3
+    old.deliver(QueryReply)
+    assert handle not in old.results
 
 
 def test_matched_replies_of_different_views_complete_no_query():
@@ -155,9 +228,14 @@ def colliding(monkeypatch):
     return cluster
 
 
+def test_followers_order_a_query_before_a_write_that_only_the_leader_has(colliding):
+    assert colliding.read(range(3)) == b""
+
+
 def test_a_relayed_query_completes_once_a_follower_has_matched_its_position(colliding):
     handle = colliding.call(colliding.reader, b"", reads=True)
-    for kind in Query, Relay, QueryReply:
+    colliding.deliver_only(Query, (0, 1))
+    for kind in Relay, QueryReply:
         assert colliding.deliver(kind)
     assert handle not in colliding.results
     assert not colliding.waiting(Request)
@@ -169,7 +247,7 @@ def test_a_relayed_query_completes_once_a_follower_has_matched_its_position(coll
 
 def test_a_follower_answers_a_relayed_query_between_two_entries_of_one_prepare(colliding):
     handle = colliding.call(colliding.reader, b"", reads=True)
-    colliding.deliver(Query)
+    colliding.deliver_only(Query, (0, 1))
     colliding.write(colliding.second, b"b", [0])
     colliding.lose(Prepare)
     leader = colliding.replicas[0]
@@ -181,7 +259,7 @@ def test_a_follower_answers_a_relayed_query_between_two_entries_of_one_prepare(c
 
 def test_a_query_becomes_an_operation_if_its_relays_are_lost(colliding):
     handle = colliding.call(colliding.reader, b"", reads=True)
-    colliding.deliver(Query)
+    colliding.deliver_only(Query, (0, 1))
     assert colliding.lose(Relay)
     colliding.run(100 * MS)
     assert (colliding.results[handle], colliding.reader.metrics()["queries"]) == (b"a", 0)

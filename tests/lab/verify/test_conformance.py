@@ -37,9 +37,9 @@ def test_a_write_needs_a_quorum(replies, completes):
 
 
 @pytest.mark.parametrize(
-    ("replies", "completes"), {"mss": True, "mm-": True, "ms-": False, "-mm": False, "mv-": False, "ml-": False}.items()
+    ("replies", "completes"), {"mss": True, "mm-": True, "-mm": True, "ms-": False, "-ms": False, "mv-": False, "ml-": False}.items()
 )
-def test_a_read_needs_a_quorum_with_the_leader(replies, completes):
+def test_a_read_needs_a_quorum(replies, completes):
     """The replies v and l are matched, but of another view and another log."""
     observer = ReplyObserver(RULES["adaptive"])
     for sender, kind in enumerate(replies):
@@ -48,6 +48,7 @@ def test_a_read_needs_a_quorum_with_the_leader(replies, completes):
             observer.received(9, 3, sender, reply)
     with expecting(completes, "result without a quorum"):
         observer.check_query(CALL)
+    assert observer.reads_without_leader == (replies == "-mm")
 
 
 def vote(log, *, matched=0, committed=0, view=0):

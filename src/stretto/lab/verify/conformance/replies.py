@@ -32,10 +32,14 @@ class Replies:
         if is_matched:
             matched.add(sender)
 
+    def quorums(self, rules: Rules) -> list[tuple[int, set[int]]]:
+        """The groups of equal replies that complete the call: for each, the leader of its view, and its senders."""
+        is_quorum = rules.is_read if self.is_query else rules.is_write
+        return [(view % n, held) for (n, view, _), (held, matched) in self.senders.items() if is_quorum(n, view, held, matched)]
+
     def check(self, operation: Operation, rules: Rules) -> None:
         """Raise Violation unless these replies complete the call."""
-        is_quorum = rules.is_read if self.is_query else rules.is_write
-        if self.committed is not None or any(is_quorum(n, view, *senders) for (n, view, _), senders in self.senders.items()):
+        if self.committed is not None or self.quorums(rules):
             return
         groups = "; ".join(
             f"from {sorted(held)} of {n} replicas in view {view}, matched by {sorted(matched)}"
@@ -53,6 +57,8 @@ class ReplyObserver:
     def __init__(self, rules: Rules) -> None:
         self.relayed_reads = 0
         """The calls that a query has completed after a follower's reply to its relay."""
+        self.reads_without_leader = 0
+        """The calls that a query has completed with a quorum of followers."""
         self._rules = rules
         self._requests: dict[tuple[int, int], Replies] = defaultdict(Replies)  # by session and number
         self._queries: dict[tuple[int, int], Replies] = defaultdict(lambda: Replies(is_query=True))  # by client and number
@@ -84,3 +90,4 @@ class ReplyObserver:
         """Check a call that the last QueryReply has completed."""
         self._last_query.check(operation, self._rules)
         self.relayed_reads += self._last_query.is_relayed
+        self.reads_without_leader += all(leader not in senders for leader, senders in self._last_query.quorums(self._rules))
