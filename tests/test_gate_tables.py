@@ -22,6 +22,7 @@ NOT_FOR_REPLICAS = {
     "QueryReply",
     "Published",
     "WaitingReply",
+    "DataReply",
     "Delay",
     "Reply",
     "SpeculativeReply",

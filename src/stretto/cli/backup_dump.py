@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -14,7 +13,7 @@ from stretto.cli.output import echo, progress_line
 from stretto.core.errors import ConfigurationError
 from stretto.services.service import Service
 from stretto.services.values.json import to_json
-from stretto.services.values.models import dump_hook, is_model
+from stretto.services.values.models import all_fields_hook
 from stretto.testing.backups import LoadedBackup, items_of
 
 
@@ -27,9 +26,4 @@ def print_items(file: Path, service_name: str) -> None:
         backup = LoadedBackup(file, found)
     for name, container in backup.containers().items():
         for item in items_of(container):
-            echo(to_json(msgspec.to_builtins({"container": name, **item}, enc_hook=_stored_fields)))
-
-
-def _stored_fields(value: Any) -> Any:
-    """Show all fields of a model: its serializers may rename or exclude some."""
-    return {**vars(value), **(value.model_extra or {})} if is_model(type(value)) else dump_hook(value)
+            echo(to_json(msgspec.to_builtins({"container": name, **item}, enc_hook=all_fields_hook)))

@@ -157,6 +157,13 @@ def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: 
     return items.values_of(keys, default) if isinstance(items, PartedDict) else [items.get(key, default) for key in keys]
 
 
+def keys_in_bucket(items: dict[Any, Any] | PartedDict, bucket: int, buckets: int) -> list[Any]:
+    """The keys whose hash is `bucket` modulo `buckets`, a power of two. Only the parts that can hold such keys are searched."""
+    slots = items._parts[bucket & items._mask :: buckets] if isinstance(items, PartedDict) else [items]
+    parts, mask = {id(part): part for part in slots}.values(), buckets - 1
+    return [key for part in parts for key in part if hash((key,)) & mask == bucket]
+
+
 def map_values(items: dict[Any, Any] | PartedDict, convert: Callable[[list[Any]], Iterable[Any]]) -> Any:
     """Return a copy of the same class with other values. `convert` gets the values of one part at a time."""
     if isinstance(items, PartedDict):

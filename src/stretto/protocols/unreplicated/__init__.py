@@ -6,11 +6,13 @@ from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import (
     COMMON_MESSAGES,
     CheckpointChunk,
+    DataReply,
     Entries,
     Fetch,
     FetchCheckpoint,
     GetNonce,
     NonceReply,
+    ReadData,
     Reply,
     Request,
     Upgrade,
@@ -19,8 +21,8 @@ from stretto.replication.messages import (
 )
 from stretto.replication.records import RECORDS
 
-_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetNonce, NonceReply, Upgrade, UpgradeReply)
-"""The messages of `stretto backup` and `stretto upgrade`."""
+_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetNonce, NonceReply, Upgrade, UpgradeReply, ReadData, DataReply)
+"""The messages of `stretto backup`, `stretto data` and `stretto upgrade`."""
 
 UNREPLICATED = ProtocolDefinition(
     "unreplicated", (Request, Reply, WrongCluster, *COMMON_MESSAGES, *_OF_OPERATORS), RECORDS, Server, LeaderClient, max_replicas=1

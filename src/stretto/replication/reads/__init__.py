@@ -1,4 +1,4 @@
-"""Replies that need no log entry: queries, events, wait queues and large results.
+"""Replies that need no log entry: queries, events, wait queues, large results and `stretto data`.
 
 Nothing here changes the replicated state.
 """

@@ -186,6 +186,11 @@ def dump_hook(value: Any) -> Any:
     return _encode_plain(value)  # raises msgspec's own TypeError, whose text a replayed operation may use
 
 
+def all_fields_hook(value: Any) -> Any:
+    """As `dump_hook`, but with all fields of a model: its serializers may rename or exclude some."""
+    return {**vars(value), **(value.model_extra or {})} if is_model(type(value)) else dump_hook(value)
+
+
 @cache
 def _field_names(kind: Any) -> frozenset[str] | None:
     """The fields of a model; None for any other class."""

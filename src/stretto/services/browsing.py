@@ -1,0 +1,213 @@
+"""Answers the requests of `stretto data` from a service's containers.
+
+Calls wait while the leader answers, so each answer is one small page, and the client keeps the cursor. Only one replica runs this code,
+outside the log. So it must change nothing, but it may depend on the hash seed, and may differ between releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from itertools import repeat
+from typing import Any, NamedTuple, get_args
+
+import msgspec
+
+from stretto.core.data_reads import (
+    Containers,
+    ContainerSummary,
+    DataAnswer,
+    DataRequest,
+    GetItem,
+    Item,
+    KeyArgument,
+    ListContainers,
+    ListItems,
+    Page,
+    Refusal,
+)
+from stretto.core.state_machine import encode
+from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
+from stretto.services.encoded_containers import mutable_type_of
+from stretto.services.interruption import is_interrupt
+from stretto.services.sharded_dict import keys_in_bucket
+from stretto.services.undo_log import Container
+from stretto.services.values.declared import ValueType, has_dynamic_parts, type_name
+from stretto.services.values.models import all_fields_hook
+
+PAGE_ITEMS, PAGE_BYTES = 64, 16_384
+"""The limits of a page. A larger item gets a page of its own."""
+
+MAX_ORDERED_MAP = 1_000
+"""A Map has no index, so each page sorts its keys. Above this number of keys, it is divided into hash buckets of about one page."""
+
+_MAX_BUCKET_KEYS = 8 * MAX_ORDERED_MAP
+"""The average size to which the buckets may grow during a list."""
+
+_INDEX = ValueType(int, "List", "an index", key=True)
+
+_encode_untyped = msgspec.msgpack.Encoder(enc_hook=all_fields_hook).encode
+
+
+class _Cursor(NamedTuple):
+    """Where a list goes on. All containers but a large Map are one bucket."""
+
+    buckets: int
+    hash_probe: int
+    """The hash of a fixed text. A leader with another hash seed has other keys in each bucket."""
+    bucket: int = 0
+    last_key: bytes = b""
+    """The last key that was listed of this bucket, encoded; empty if none was."""
+
+
+def browse(containers: Mapping[str, Container], request: DataRequest, max_value_bytes: int) -> DataAnswer:
+    """Answer a request. Raises only an interrupt: decoding a value may run the user's code, which must not stop the replica."""
+    if not all(isinstance(container, Map | SortedSet | List | Cell) for container in containers.values()):
+        return Refusal("the cluster is a Redis store; read it with redis-cli, through `stretto redis`", is_wrong_use=True)
+    if isinstance(request, ListContainers):
+        return Containers([_summary(name, container) for name, container in containers.items()])
+    if request.container not in containers:
+        return Refusal(f"there is no container {request.container!r}; the service has {', '.join(containers) or 'none'}", is_wrong_use=True)
+    try:
+        reader = _Reader(containers[request.container], max_value_bytes)
+        return reader.get(request) if isinstance(request, GetItem) else reader.list(request)
+    except BaseException as error:
+        if is_interrupt(error):
+            raise
+        return Refusal(f"{request.container} cannot be read: {error!a}")
+
+
+def _summary(name: str, container: Any) -> ContainerSummary:
+    declared = ", ".join(map(type_name, get_args(container.__orig_class__)))
+    return ContainerSummary(name, f"{type(container).__name__}[{declared}]", 1 if isinstance(container, Cell) else len(container))
+
+
+class _Reader:
+    """Reads one container's storage. Its methods would decode each value, and a subclass may override them."""
+
+    def __init__(self, container: Any, max_value_bytes: int) -> None:
+        self._container = container
+        self._max_value_bytes = max_value_bytes
+        self._is_set = isinstance(container, SortedSet)
+        self._key_type: ValueType = container._key_type if isinstance(container, Map) else container._type if self._is_set else _INDEX
+        # Decoding a large value would stall the leader, so values travel as they are stored. But the stored form of pydantic's types has
+        # internal fields and unmasked secrets.
+        value_type = mutable_type_of(container)
+        self._decode = value_type.decode if value_type and has_dynamic_parts(value_type.declared) else None
+
+    def get(self, request: GetItem) -> Page | Refusal:
+        container = self._container
+        if isinstance(container, Cell):
+            return self.list(ListItems(request.container, start=request.key))
+        if request.key is None:
+            return Refusal(f"{request.container} is a {type(container).__name__}; name one of its keys", is_wrong_use=True)
+        if (key := _first_fit(request.key, self._key_type.decode)) is None:
+            return self._refuse_key(request.key)
+        is_present = key in (range(len(container._items)) if isinstance(container, List) else container._items)
+        return Page([self._item(key, self._stored(key))] if is_present else [], self._is_set)
+
+    def list(self, request: ListItems) -> Page | Refusal:
+        self._max_value_bytes = min(self._max_value_bytes, request.max_value_bytes or self._max_value_bytes)
+        arguments = request.prefix, request.start, request.stop
+        if isinstance(self._container, Cell):
+            if any(arguments):
+                return Refusal(f"{request.container} is a Cell, which has no keys; leave the key out", is_wrong_use=True)
+            return Page([self._item(None, encode(self._container._value))])
+        prefix, start, stop = bounds = [argument and _first_fit(argument, self._decode_bound) for argument in arguments]
+        for argument, bound in zip(arguments, bounds, strict=True):
+            if argument and bound is None:
+                return self._refuse_key(argument)
+        if prefix is not None:
+            if not isinstance(prefix, str | bytes | tuple):
+                return Refusal(f"keys of type {self._key_type._name} have no prefix; use --start and --stop", is_wrong_use=True)
+            start = prefix if start is None else max(start, prefix)
+            stop = _AfterPrefix(prefix) if stop is None else min(stop, _AfterPrefix(prefix))
+        cursor = self._cursor(request.cursor)
+        return cursor if isinstance(cursor, Refusal) else self._page(cursor, start, stop, request.reverse)
+
+    def _refuse_key(self, argument: KeyArgument) -> Refusal:
+        return Refusal(f"{argument.text!r} is not a key of type {self._key_type._name}", is_wrong_use=True)
+
+    def _decode_bound(self, encoded: bytes) -> Any:
+        bound = _converted(msgspec.msgpack.decode(encoded), self._key_type._example)
+        self._key_type.check_bound(bound)
+        return bound
+
+    def _cursor(self, encoded: bytes) -> _Cursor | Refusal:
+        unsorted = 0 if isinstance(self._container, SortedMap | SortedSet | List) else len(self._container._items)
+        hash_probe = hash("cursor")
+        if not encoded:
+            return _Cursor(1 if unsorted <= MAX_ORDERED_MAP else 1 << (unsorted // PAGE_ITEMS).bit_length(), hash_probe)
+        cursor = msgspec.msgpack.decode(encoded, type=_Cursor)
+        if unsorted > _MAX_BUCKET_KEYS * cursor.buckets:
+            return Refusal("the Map has grown too much during the list; list it again")
+        if cursor.buckets > 1 and cursor.hash_probe != hash_probe:
+            return Refusal("a replica with another hash seed has become the leader during the list; list the Map again")
+        return cursor
+
+    def _page(self, cursor: _Cursor, start: Any, stop: Any, reverse: bool) -> Page:
+        last = self._key_type.decode(cursor.last_key) if cursor.last_key else None
+        if last is not None:
+            start, stop = (start, last) if reverse else (last, stop)
+        items, page_bytes = list[Item](), 0
+        following = cursor._replace(bucket=cursor.bucket + 1, last_key=b"")
+        for key in self._keys(cursor, start, stop, reverse):
+            if key == last:
+                continue
+            stored = self._stored(key)
+            page_bytes += len(encode(key)) + len(stored)
+            if items and (len(items) == PAGE_ITEMS or page_bytes > PAGE_BYTES):
+                following = cursor._replace(last_key=items[-1].key)
+                break
+            items.append(self._item(key, stored))
+        return Page(items, self._is_set, encode(following) if following.bucket < cursor.buckets else b"", cursor.buckets == 1)
+
+    def _keys(self, cursor: _Cursor, start: Any, stop: Any, reverse: bool) -> Iterable[Any]:
+        """The keys of the cursor's bucket with `start` <= key < `stop`, in order."""
+        container = self._container
+        if isinstance(container, SortedMap | SortedSet):
+            return container._order.span(start, stop, reverse)
+        if isinstance(container, List):
+            indices = range(len(container._items))[start:stop]
+            return reversed(indices) if reverse else indices
+        keys = keys_in_bucket(container._items, cursor.bucket, cursor.buckets)
+        return sorted((key for key in keys if (start is None or start <= key) and (stop is None or key < stop)), reverse=reverse)
+
+    def _stored(self, key: Any) -> bytes:
+        return encode(self._container._items[key])
+
+    def _item(self, key: Any, stored: bytes) -> Item:
+        if len(stored) > self._max_value_bytes:
+            return Item(encode(key), None, len(stored))
+        return Item(encode(key), _encode_untyped(self._decode(stored)) if self._decode else stored, len(stored))
+
+
+def _first_fit(argument: KeyArgument, decode: Callable[[bytes], Any]) -> Any:
+    """The first candidate that `decode` accepts; None if it accepts none."""
+    for candidate in argument.candidates:
+        with suppress(msgspec.DecodeError, TypeError, ValueError):
+            return decode(candidate)
+    return None
+
+
+def _converted(data: Any, example: Any) -> Any:
+    """Give plain data the types of an example key. A bound need not be a valid key: it may lack the last parts of a tuple."""
+    if not isinstance(example, tuple | repeat):
+        return msgspec.convert(data, type(example), builtin_types=(bytes,))
+    parts = data if isinstance(data, list) else [data]
+    if isinstance(example, tuple) and len(parts) > len(example):
+        raise ValueError("more parts than a key has")
+    return tuple(map(_converted, parts, example))
+
+
+class _AfterPrefix:
+    """A bound between the keys that have a prefix and all greater ones."""
+
+    def __init__(self, prefix: str | bytes | tuple[Any, ...]) -> None:
+        self._prefix = prefix
+
+    def __lt__(self, key: Any) -> bool:
+        return bool(self._prefix < key[: len(self._prefix)])
+
+    def __gt__(self, key: Any) -> bool:
+        return not self < key
