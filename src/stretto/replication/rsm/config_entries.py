@@ -15,13 +15,19 @@ _decode = msgspec.msgpack.Decoder(Configuration).decode
 _decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
+def stored_fields(configuration: Configuration) -> tuple[object, ...]:
+    """The fields that entries and checkpoints hold. Without a schema they are those of release 0.4, since replicas compare the bytes."""
+    fields = msgspec.structs.astuple(configuration)
+    return fields if configuration.schema else fields[:-1]
+
+
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encode the operation of a configuration entry.
 
     At cluster version 1, these are the bytes of release 0.2. Later, `FENCE` stands in place of the
     service's version, which moves to the end.
     """
-    version, *fields = msgspec.structs.astuple(configuration)
+    version, *fields = stored_fields(configuration)
     return msgspec.msgpack.encode((version, *fields[:-1]) if configuration.cluster_version == 1 else (FENCE, *fields, version))
 
 
