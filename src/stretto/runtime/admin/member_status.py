@@ -148,12 +148,16 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """By name. Empty for a state machine that is no service, and before release 0.4."""
     mutable_attributes: tuple[str, ...] = ()
     """The service's attributes whose changes a restart loses."""
+    dead_jobs: _Count = 0
+    """The ready jobs of all dead queues, if the service has `Queues`."""
     hash_probe: int | None = None
     """A number that is equal for equal hash seeds; None if its release does not report it."""
     age_s: float | None = None
     """The maximum staleness of an observer's state."""
     fetched_bytes: _Count | None = None
     """How much of a checkpoint an observer has received; None unless it is fetching one."""
+    preparation_steps: _Count = 0
+    """Rises while it prepares a checkpoint that a backup or a peer waits for. Always 0 before release 0.5."""
 
     # Upgrades
 
