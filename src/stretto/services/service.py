@@ -11,10 +11,12 @@ from typing import Any
 import msgspec
 
 from stretto.core.cluster_version import CLUSTER_VERSION
+from stretto.core.data_reads import DataAnswer, DataRequest
 from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_allocation_failure
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.core.user_code import UserCode
+from stretto.services.browsing import browse
 from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
 from stretto.services.constants import ConstantWatch
@@ -402,6 +404,10 @@ class ServiceMachine:
     def estimate_size(self) -> int:
         """See SizedMachine."""
         return self._size.update(self._instance.containers.values())
+
+    def browse_containers(self, request: DataRequest, max_value_bytes: int) -> DataAnswer:
+        """Answer a request of `stretto data`; see `stretto.replication.reads.data`."""
+        return self._variables.run(browse, self._instance.containers_of(self.version), request, max_value_bytes)
 
     # Versions; see VersionedMachine
 
