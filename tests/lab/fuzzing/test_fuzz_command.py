@@ -6,7 +6,6 @@ import json
 import signal
 import subprocess
 from collections.abc import Callable
-from concurrent.futures import wait
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
@@ -15,14 +14,11 @@ import pytest
 from msgspec.structs import replace
 
 from forks import get_context
-from stretto.catalog import protocol, protocol_names
+from stretto.catalog import protocol_names
 from stretto.cli.main import run
 from stretto.lab.cli.fuzz import Limits, run_spec
-from stretto.lab.fuzzing.hunt import Hunt
-from stretto.lab.fuzzing.plan import Plan
-from stretto.lab.fuzzing.swarm import DRAW_ALL
 from stretto.lab.fuzzing.totals import Totals
-from stretto.lab.simulation.result import FoundViolation, SimulationResult
+from stretto.lab.simulation.result import FoundViolation
 from stretto.lab.simulation.spec import SimulationSpec
 
 SMALL = ("--replicas", "3", "--operations-per-run", "30")
@@ -232,37 +228,72 @@ def test_no_worker_outlives_a_hunt_that_is_killed(tmp_path: Path, start_python: 
     process.communicate(timeout=60)
 
 
-def without_end(spec: SimulationSpec) -> SimulationResult:
-    """A run that takes longer than anybody waits."""
-    sleep(600)
-    raise AssertionError(spec)
+STUCK_SERVICE = """
+import contextlib, itertools, threading
+from stretto.core.state_machine import NullMachine
+
+class Loops(NullMachine):
+    def execute(self, *arguments):
+        while True:
+            with contextlib.suppress(BaseException):
+                sum(range(100))
+
+class LoopsInC(NullMachine):
+    def execute(self, *arguments):
+        any(itertools.repeat(False))
+
+class Blocks(NullMachine):
+    def execute(self, *arguments):
+        threading.Event().wait()
+"""
+
+
+@pytest.fixture
+def short_limit(monkeypatch):
+    monkeypatch.setattr("stretto.lab.fuzzing.hunt.limit_of", lambda spec: 1.0)
 
 
 @pytest.mark.processes
 @pytest.mark.thorough
-def test_a_run_that_takes_too_long_is_given_up_after_the_deadline() -> None:
-    began = monotonic()
-    plan = Plan([protocol("multipaxos")], "a.module:Class", 1, None, None, None, DRAW_ALL)
-    hunt = Hunt(plan, without_end, 1, began + 1, 0)
-    assert list(hunt.outcomes()) == []
-    hunt.end()
-    assert monotonic() - began < 60
+@pytest.mark.parametrize("name", ["Loops", "LoopsInC", "Blocks"])
+def test_a_run_that_never_ends_fails_with_its_stack_and_command(name, short_limit, tmp_path, monkeypatch, capsys):
+    (tmp_path / "stuck_service.py").write_text(STUCK_SERVICE)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert run(["fuzz", "--service", f"stuck_service:{name}", *SMALL, "--seed", "4", "--runs", "3", "--workers", "1", "--json"]) == 1
+    (finding,) = json.loads(capsys.readouterr().out)["violations"]
+    violation = finding["violation"]
+    assert violation["kind"] == "endless run"
+    assert "stuck_service.py" in violation["description"]
+    assert "--seed 4 " in violation["command"]
+
+
+def for_hours(spec):
+    return run_spec(SimulationSpec("multipaxos", operations=10**9, fault_ns=10**15))
+
+
+@pytest.mark.processes
+@pytest.mark.thorough
+def test_a_long_run_is_cut_short_at_the_deadline_and_is_no_failure(short_limit, monkeypatch, capsys):
+    monkeypatch.setattr("stretto.lab.cli.fuzz.run_spec", for_hours)
+    assert run(["fuzz", "--seconds", "0.5", "--workers", "1", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["runs"] == 0
 
 
 VIOLATION = FoundViolation("no progress", "calls have not completed", 1, 3, "stretto simulate --seed 3")
 
 
 def failing(spec):
-    """A run with a violation. Each smaller one takes longer than anybody waits."""
-    if spec.fault_ns < 10:
-        sleep(600)
+    """A run with a violation. Each smaller one never ends."""
+    while spec.fault_ns < 10:
+        pass
     return replace(run_spec(replace(spec, operations=1, faults=(), strengths={})), spec=spec, violation=VIOLATION)
 
 
 @pytest.mark.processes
-def test_a_violation_is_printed_if_the_time_ends_while_it_is_shrunk(monkeypatch, capsys):
+@pytest.mark.thorough
+@pytest.mark.parametrize("grace_s", [60, -600], ids=["a smaller run never ends", "the time is over"])
+def test_a_violation_is_printed_if_its_shrinking_does_not_finish(grace_s, short_limit, monkeypatch, capsys):
     monkeypatch.setattr("stretto.lab.cli.fuzz.run_spec", failing)
-    monkeypatch.setattr("stretto.lab.fuzzing.hunt.wait", lambda futures, *_: wait(futures, next(timeouts)))
-    timeouts = iter([None, 0.1])
-    assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "1", "--workers", "1"]) == 1
+    monkeypatch.setattr("stretto.lab.fuzzing.hunt._GRACE_SECONDS", grace_s)
+    assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "1", "--seconds", "600", "--workers", "1"]) == 1
     assert VIOLATION.command in capsys.readouterr().out

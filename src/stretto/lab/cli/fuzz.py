@@ -26,6 +26,7 @@ from stretto.lab.fuzzing.hunt import Finding, Hunt
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.swarm import Fixed, draw_spec
 from stretto.lab.fuzzing.totals import Totals
+from stretto.lab.fuzzing.watchdog import note_progress
 from stretto.lab.simulation.faults import check_names, faults_for
 from stretto.lab.simulation.faults.degradations import degradations_for
 from stretto.lab.simulation.result import SimulationResult
@@ -34,7 +35,9 @@ from stretto.lab.simulation.spec import SimulationSpec
 
 def run_spec(spec: SimulationSpec) -> SimulationResult:
     """Do one run, in a worker process."""
-    return simulation_of(spec).run()
+    simulation = simulation_of(spec)
+    simulation.world.on_progress = note_progress
+    return simulation.run()
 
 
 @click.command("fuzz")
@@ -98,7 +101,7 @@ def command(
 
     Each run draws everything that is not fixed: cluster size, durability, load, faults and their strength, timeouts, limits, delays. A run
     with a violation is shrunk, and the command that repeats it is printed. --seconds, --runs and --operations limit the runs, whichever
-    comes first. Exit status 1 if there was a violation. Ctrl-C stops the runs and prints the totals so far.
+    comes first. Exit status 1 if there was a violation, or a run never ended. Ctrl-C stops the runs and prints the totals so far.
     """
     if fixed["weather"] == ("all",):
         fixed["weather"] = degradations_for(fixed["durability"] or "disk")

@@ -217,7 +217,8 @@ def _print(result: SimulationResult, speed: int) -> None:
 
 def print_violation(console: Console, violation: FoundViolation) -> None:
     """Print what went wrong, and the command that repeats it."""
-    console.print(Text(f"violation at {violation.time_ns / 1e9:.9f} s: {violation.kind}", "bold red"))
+    when = f" at {violation.time_ns / 1e9:.9f} s" if violation.time_ns else ""
+    console.print(Text(f"violation{when}: {violation.kind}", "bold red"))
     console.print(violation.description)
     console.print(f"again with: {violation.command}")
 

@@ -3,31 +3,37 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, BrokenExecutor, Future, ProcessPoolExecutor, wait
+from ctypes import c_bool
+from functools import partial
+from itertools import count
 from multiprocessing import active_children, get_context, parent_process
-from multiprocessing.synchronize import Event
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Thread
 from time import monotonic
-from typing import Any, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.shrinking import shrink
+from stretto.lab.fuzzing.watchdog import CutShort, limit_of, violation_in, watching
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 Run: TypeAlias = Callable[[SimulationSpec], SimulationResult]
-"""Does one run. It is a function of a module, since worker processes import it by its name."""
+"""Does one run, and calls `watchdog.note_progress` meanwhile. It is a function of a module, since workers import it by its name."""
 
 _QUEUED_PER_WORKER = 2
 """The number of runs that each worker has been given: the present one and the next."""
 
 _LATE_SECONDS = 3
-"""The seconds after the deadline in which the last runs may end. Those that take longer are given up."""
+"""The seconds after the deadline in which the last runs may end. Those that take longer are cut short."""
 
 _SHRUNK_PER_KIND = 3
 """The number of violations of one kind that are shrunk; most of them have the same cause."""
@@ -49,25 +55,39 @@ class Finding(msgspec.Struct):
     shrinking_runs: int = 0
 
 
+Outcome: TypeAlias = SimulationResult | Finding
+
+
 # In the worker processes
 
-_interrupted: Event
+_interrupted: c_bool
 
 
-def _start_worker(interrupted: Event) -> None:
-    """Leave Ctrl-C to the parent, which sets the event; and do not outlive the parent."""
+def _start_worker(interrupted: c_bool, stacks: str) -> None:
+    """Leave Ctrl-C to the parent, which sets the flag; and do not outlive the parent."""
     global _interrupted
     _interrupted = interrupted
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    Thread(target=_end_with_parent, daemon=True).start()
+    Thread(target=_end_with_parent, args=(stacks,), daemon=True).start()
 
 
-def _end_with_parent() -> None:
+def _end_with_parent(stacks: str) -> None:
     """Exit when the parent does. A worker holds both ends of its task pipe, so it would see no end of file if the parent were killed."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPROF])  # the watchdog needs the main thread's stack
     parent = parent_process()
     if parent is not None:
         parent.join()
+        shutil.rmtree(stacks, ignore_errors=True)
         os._exit(1)
+
+
+def _watched(work: Callable[[], Outcome], cpu_s: float, stack_file: Path, end: float) -> Outcome | None:
+    """Do the work under a watchdog. Returns None if it was interrupted, or cut short at `end`, in monotonic seconds."""
+    try:
+        with watching(cpu_s, stack_file, lambda: _interrupted.value or monotonic() > end):
+            return work()
+    except CutShort:
+        return None
 
 
 def shrink_spec(run: Run, spec: SimulationSpec, violation: FoundViolation, budget: int, deadline: float) -> Finding:
@@ -75,7 +95,7 @@ def shrink_spec(run: Run, spec: SimulationSpec, violation: FoundViolation, budge
     last: list[tuple[SimulationSpec, FoundViolation]] = [(spec, violation)]
 
     def fails(candidate: SimulationSpec) -> bool:
-        found = None if _interrupted.is_set() or monotonic() > deadline else run(candidate).violation
+        found = None if monotonic() > deadline else run(candidate).violation
         if found is None or found.kind != violation.kind:
             return False
         last[0] = (candidate, found)
@@ -88,6 +108,11 @@ def shrink_spec(run: Run, spec: SimulationSpec, violation: FoundViolation, budge
 
 
 # In the parent
+
+
+class _Task(NamedTuple):
+    spec: SimulationSpec
+    stack_file: Path
 
 
 class Hunt:
@@ -104,32 +129,48 @@ class Hunt:
         self._shrinking = shrinking
         self._queued = workers * _QUEUED_PER_WORKER
         context = get_context("spawn")
-        self._interrupted = context.Event()
-        self._executor = ProcessPoolExecutor(workers, context, initializer=_start_worker, initargs=(self._interrupted,))
-        self._pending: set[Future[SimulationResult | Finding]] = set()
+        self._interrupted = context.RawValue(c_bool)  # without a lock, which a worker could hold when it is killed
+        self._stacks = TemporaryDirectory(prefix="stretto-fuzz-", ignore_cleanup_errors=True)
+        self._numbers = count()
+        self._executor = ProcessPoolExecutor(workers, context, initializer=_start_worker, initargs=(self._interrupted, self._stacks.name))
+        self._pending: dict[Future[Outcome | None], _Task] = {}
         self._kinds: Counter[str] = Counter()
-        self._unshrunk: dict[Future[Any], Finding] = {}  # the violations that are being shrunk, as they were found
-        self._gave_up = False
+        self._unshrunk: dict[Path, Finding] = {}  # the violations that are being shrunk, as they were found, by their task's file
 
-    def outcomes(self) -> Iterator[SimulationResult | Finding]:
-        """The result of each run when it is done; and for each result with a violation a finding, when it has been shrunk."""
+    def outcomes(self) -> Iterator[Outcome]:
+        """The result of each run when it is done; and for each result with a violation a finding, when it has been shrunk.
+
+        A run that never ends has a finding but no result. It takes its worker with it, which ends the hunt.
+        """
+        try:
+            yield from self._collect()
+        except BrokenExecutor:
+            stuck = [(task, found) for task in self._pending.values() if (found := violation_in(task.stack_file, task.spec))]
+            if not stuck:
+                raise
+            yield from (Finding(found, task.spec, found.command) for task, found in stuck if task.stack_file not in self._unshrunk)
+
+    def _collect(self) -> Iterator[Outcome]:
         while True:
             while len(self._pending) < self._queued and monotonic() < self._deadline and (spec := self._plan.next()) is not None:
-                self._pending.add(self._executor.submit(self._run, spec))
+                self._submit(partial(self._run, spec), self._new_task(spec), self._deadline + _LATE_SECONDS)
             if not self._pending:
                 return
-            end = self._deadline + _LATE_SECONDS + (2 * _GRACE_SECONDS if self._unshrunk else 0)
-            left = None if end == float("inf") else max(0.0, end - monotonic())
-            done, self._pending = wait(self._pending, left, FIRST_COMPLETED)
-            if not done:
-                self._gave_up = True
-                return
-            for future in done:
+            for future in wait(self._pending, return_when=FIRST_COMPLETED).done:
                 outcome = future.result()
-                self._unshrunk.pop(future, None)
+                task = self._pending.pop(future)
+                if outcome is None:
+                    continue
+                self._unshrunk.pop(task.stack_file, None)
                 yield outcome
                 if isinstance(outcome, SimulationResult) and outcome.violation is not None:
                     yield from self._shrink(outcome.spec, outcome.violation)
+
+    def _new_task(self, spec: SimulationSpec) -> _Task:
+        return _Task(spec, Path(self._stacks.name, str(next(self._numbers))))
+
+    def _submit(self, work: Callable[[], Outcome], task: _Task, end: float) -> None:
+        self._pending[self._executor.submit(_watched, work, limit_of(task.spec), task.stack_file, end)] = task
 
     def _shrink(self, spec: SimulationSpec, violation: FoundViolation) -> Iterator[Finding]:
         self._kinds[violation.kind] += 1
@@ -138,26 +179,23 @@ class Hunt:
             yield found
         else:
             deadline = min(self._deadline + _GRACE_SECONDS, monotonic() + _SHRINKING_SECONDS)
-            future: Future[Any] = self._executor.submit(shrink_spec, self._run, spec, violation, self._shrinking, deadline)
-            self._pending.add(future)
-            self._unshrunk[future] = found
+            task = self._new_task(spec)
+            self._unshrunk[task.stack_file] = found
+            work = partial(shrink_spec, self._run, spec, violation, self._shrinking, deadline)
+            self._submit(work, task, self._deadline + 2 * _GRACE_SECONDS)
 
     def unshrunk(self) -> list[Finding]:
-        """The violations that have no finding yet, because the time ran out or Ctrl-C came while they were shrunk."""
+        """The violations that have no finding yet, because the hunt ended while they were shrunk."""
         return list(self._unshrunk.values())
 
     def end(self) -> None:
-        """Stop the worker processes, each after its current run; or at once, if that has been given up, or Ctrl-C comes meanwhile."""
+        """Stop the worker processes, each after the current step of its run; or at once, if Ctrl-C comes meanwhile."""
         try:
-            self._interrupted.set()
-            if self._gave_up:
-                _kill_workers()
+            self._interrupted.value = True
             self._executor.shutdown(wait=True, cancel_futures=True)
         except KeyboardInterrupt:
-            _kill_workers()
+            for worker in active_children():
+                worker.kill()
             raise
-
-
-def _kill_workers() -> None:
-    for worker in active_children():
-        worker.kill()
+        finally:
+            self._stacks.cleanup()

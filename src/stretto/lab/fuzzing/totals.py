@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from stretto.lab.fuzzing.hunt import Finding
+from stretto.lab.fuzzing.watchdog import ENDLESS
 from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.verify.linearizability import UNDECIDED
 
@@ -44,6 +45,9 @@ class Totals(msgspec.Struct):
         """Count one outcome of a hunt."""
         if isinstance(outcome, Finding):
             self.violations.append(outcome)
+            if outcome.violation.kind == ENDLESS:  # such a run has no result
+                self.runs += 1
+                self.failed += 1
             return
         spec = outcome.spec
         self.runs += 1

@@ -11,7 +11,7 @@ from stretto.lab.support.distributions import percentile
 
 
 class FoundViolation(msgspec.Struct, frozen=True):
-    """A violation, when it was found in virtual time, and the command that repeats the run."""
+    """A violation, when it was found in virtual time (0 if that is not known), and the command that repeats the run."""
 
     kind: str
     description: str

@@ -38,7 +38,7 @@ from stretto.lab.verify.conformance.views import ViewObserver
 from stretto.lab.verify.early_sends import EarlySendObserver
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.leases import check_leases
-from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, at_most, check, is_linearization
+from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, check, is_linearization
 from stretto.lab.verify.logs import LogObserver
 from stretto.lab.verify.standings import StandingObserver
 from stretto.lab.verify.violation import Violation, shortened
@@ -253,10 +253,16 @@ class Simulation:
         if is_linearization(self._calls.order(), happened, self._model):
             self._history_verdict = OK
             return
-        self._history_verdict = (verdict := check(happened, self._model, at_most(_CONFIGURATIONS))).verdict
+        self._history_verdict = (verdict := check(happened, self._model, self._ends_search)).verdict
         if verdict.failure is not None:
             keys = shortened(verdict.failure.keys)
             raise Violation(NOT_LINEARIZABLE, f"the operations on {keys} among the first {verdict.failure.prefix} calls have no order")
+
+    def _ends_search(self, configurations: int) -> bool:
+        """Whether the search for a linearization has used its budget. It takes no virtual time, but counts as progress."""
+        if self.world.on_progress is not None:
+            self.world.on_progress()
+        return configurations > _CONFIGURATIONS
 
     def _run_until(self, deadline_ns: int, what: Callable[[], str]) -> None:
         if not self.world.run(deadline_ns, self._max_events):

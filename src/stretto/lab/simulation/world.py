@@ -98,6 +98,8 @@ class World:
         """Called with the receiver, the sender and the message, before a node handles it."""
         self.on_early_prepare: Callable[[Machine, int, int], None] | None = None
         """Called with a leader that has sent entries before its sync, and the times at which that sync begins and ends."""
+        self.on_progress: Callable[[], None] | None = None
+        """Called between two events whenever time advances."""
         self.watchdog_ns = 0
         self.has_multicast = True  # if not, a machine sends a copy to each replica, and pays for each
         self.post: EncryptedDelivery | None = None
@@ -133,12 +135,14 @@ class World:
 
         Raises Violation if that takes more than `max_events` events: then nodes send without end.
         """
-        heap = self._heap
+        heap, on_progress = self._heap, self.on_progress
         self._stopped = False
         for _ in range(max_events):
             if not heap or heap[0][0] > until_ns:
                 self.now_ns = until_ns
                 return False
+            if on_progress is not None and heap[0][0] > self.now_ns:
+                on_progress()
             self.now_ns, _, action, first, second = heappop(heap)
             action(first, second)
             if self._stopped:
