@@ -106,7 +106,7 @@ def test_totals_count_relayed_reads_and_lost_entries():
     totals = Totals([], "", 0)
     for result in runs(range(20), fixed):
         totals.add(result)
-        if totals.relayed_reads and totals.lost_sent_entries:
+        if totals.relayed_reads and totals.reads_without_leader and totals.lost_sent_entries:
             return
     pytest.fail(str(totals))
 

@@ -31,6 +31,7 @@ class Totals(msgspec.Struct):
     restarts: int = 0
     recoveries: int = 0
     relayed_reads: int = 0
+    reads_without_leader: int = 0
     lost_sent_entries: int = 0
     seconds: float = 0.0
     runs_by_replicas: dict[int, int] = msgspec.field(default_factory=dict)
@@ -59,6 +60,7 @@ class Totals(msgspec.Struct):
         self.restarts += outcome.restarts
         self.recoveries += outcome.recoveries
         self.relayed_reads += outcome.relayed_reads
+        self.reads_without_leader += outcome.reads_without_leader
         self.lost_sent_entries += outcome.lost_sent_entries
         self.undecided += outcome.history == UNDECIDED
         self.failed += outcome.violation is not None

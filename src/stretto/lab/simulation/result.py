@@ -70,6 +70,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
     """The reads that completed after a follower's reply to the leader's relay. Only a run with checks counts them."""
     lost_sent_entries: int = 0
     """The entries that leaders had sent before their sync, and lacked after a restart. Only a run with checks counts them."""
+    reads_without_leader: int = 0
+    """The reads that a quorum of followers completed. Only a run with checks counts them."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

@@ -560,6 +560,7 @@ class Simulation:
             metrics=metrics,
             violation=violation,
             relayed_reads=0 if self._calls.replies is None else self._calls.replies.relayed_reads,
+            reads_without_leader=0 if self._calls.replies is None else self._calls.replies.reads_without_leader,
             lost_sent_entries=self._early_sends.lost_entries,
         )
 
