@@ -22,9 +22,12 @@ for slow or old time replies, by 0.1 s for steering while it uses them, and by 0
 seconds.
 """
 
-RELEASES = tuple(msgspec.msgpack.encode(name) for name in ("release_lock", "finish_job"))
-LEASE_CALLS = (*RELEASES, *(msgspec.msgpack.encode(name) for name in ("renew_lock", "return_job")))
-"""How the calls that renew or end a lease begin, after the one byte of their array's header. So a gateway knows them too."""
+RELEASES = frozenset({"release_lock", "finish_job"})
+LEASE_METHODS = RELEASES | {"renew_lock", "return_job"}
+"""The methods that renew or end a lease."""
+
+LEASE_CALLS = tuple(map(msgspec.msgpack.encode, LEASE_METHODS))
+"""How their calls begin, after the one byte of their array's header."""
 
 
 def reliable_s(lease_s: float) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from stretto.lab.mutants import (
     adaptive,
+    batching,
     deadlines,
     durability,
     exit_notifications,
@@ -38,6 +39,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *deadlines.MUTANTS,
     *timekeeping.MUTANTS,
     *queries.MUTANTS,
+    *batching.MUTANTS,
     *rare.MUTANTS,
     *exit_notifications.MUTANTS,
     *quiescence.MUTANTS,

@@ -18,9 +18,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
-from stretto.core.leases import LEASE_CALLS, RELEASES
+from stretto.core.leases import LEASE_METHODS, RELEASES
 from stretto.replication.clients.batching import Batch, Batching
-from stretto.replication.clients.inflight import Call, SentRequest, without_cancelled
+from stretto.replication.clients.inflight import Call, SentRequest, method_of, without_cancelled
 
 _MAX_GROWTH = 1.5
 """The factor by which the open calls may grow behind an old call. A closed loop varies less, by the calls that have just ended."""
@@ -54,11 +54,12 @@ class CallQueue:
     def add(self, call: Call) -> None:
         """Queue a new call."""
         self.count += 1
+        call.method = method = method_of(call.operation)
         order = call.order
         if not order:
-            if not call.operation.startswith(LEASE_CALLS, 1):
+            if method not in LEASE_METHODS:
                 self._calls.append(call)
-            elif call.operation.startswith(RELEASES, 1):
+            elif method in RELEASES:
                 self._releases.append(call)
             else:
                 self._started.setdefault(_LEASES, deque()).append(call)
@@ -100,12 +101,12 @@ class CallQueue:
             if self.count == 1:
                 call, self.count = self._calls.pop(), 0
                 return [] if call.is_cancelled is not None and call.is_cancelled() else [call]
-            if self._batching.fits(self._calls):
+            if self._batching.fits(self._calls, now_ns):
                 calls, self.count = without_cancelled(self._calls), 0
                 self._calls.clear()
                 return calls
         while True:
-            batch = self._batching.new_batch(now_ns - min_age_ns)
+            batch = self._batching.new_batch(now_ns, min_age_ns)
             calls = self._take_releases(batch, now_ns)
             calls += self._take_started(batch, outstanding) if self._started else []
             calls += self._take_newest(batch) if self._choose_lifo(outstanding, now_ns) else self._take_oldest(batch)

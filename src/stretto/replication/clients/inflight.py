@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -29,11 +29,33 @@ class Call(msgspec.Struct, eq=False):
     begun_ns: int = 0
     is_cancelled: Callable[[], bool] | None = None
     """Asked just before the call is sent. If it returns True, the call is dropped, and `done` is not called."""
+    method: str = ""
+    """The operation's `method_of`, once the call has been queued."""
 
     @property
     def timeout_ns(self) -> int:
         """How long the call may take in all."""
         return self.deadline_ns - self.begun_ns
+
+
+class _CallHead(msgspec.Struct, array_like=True, gc=False):
+    """A service's call without its arguments; see `stretto.services.codec`."""
+
+    method: Annotated[str, msgspec.Meta(max_length=255)]
+
+
+_decode_head = msgspec.msgpack.Decoder(_CallHead).decode
+_EMPTY_ARRAY = msgspec.msgpack.encode(())
+
+
+def method_of(operation: bytes) -> str:
+    """The method that an operation calls; empty if it is no call of a service. Callers such as gateways have only the encoded call."""
+    if operation < _EMPTY_ARRAY:  # no array sorts lower; this saves most other machines an exception
+        return ""
+    try:
+        return _decode_head(operation).method
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return ""
 
 
 def without_cancelled(calls: Iterable[Call]) -> list[Call]:
@@ -66,11 +88,6 @@ def ended(outcome: bytes | StrettoError) -> None:
 def open_calls(calls: Sequence[Call]) -> list[Call]:
     """The calls that have not ended."""
     return [call for call in calls if call.done is not ended]
-
-
-def size_of_calls(calls: Collection[Call]) -> int:
-    """The bytes that the operations of these calls take in a request."""
-    return sum([len(call.operation) for call in calls]) + OPERATION_BYTES * len(calls)
 
 
 class SentRequest(msgspec.Struct, eq=False):
