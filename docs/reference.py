@@ -14,7 +14,7 @@ import msgspec
 
 from stretto.checkup.findings import EXCHANGES
 from stretto.cli.main import stretto
-from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast, Timeouts
+from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast, Timeouts, TimerSettings
 from stretto.core.config_http import Http
 from stretto.core.config_rules import RELATIONS
 from stretto.redis.commands.table import COMMANDS
@@ -31,11 +31,12 @@ TABLES: dict[str, type[msgspec.Struct]] = {
     "`[http]`": Http,
     "`[timeouts]`": Timeouts,
     "`[limits]`": Limits,
+    "`[timers]`": TimerSettings,
     "`[epoch]`": Epoch,
 }
 """The tables of a configuration file, by their headings."""
 
-_SUBTABLES = {"replicas", "sequencers", "multicast", "http", "timeouts", "limits", "epoch"}
+_SUBTABLES = {"replicas", "sequencers", "multicast", "http", "timeouts", "limits", "timers", "epoch"}
 _ITEM = re.compile(r"^- ((?:`\w+`(?:, )?)+): (.*(?:\n  .*)*)", re.MULTILINE)
 
 

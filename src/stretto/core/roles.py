@@ -30,6 +30,9 @@ DIGEST_BITS = 59
 FIRST_WITH_KEY = 1 << (DIGEST_BITS + ROLE_BITS)
 """The lowest address of a client with a key."""
 
+FIRST_WRITER = FIRST_WITH_KEY | Role.WRITER << DIGEST_BITS
+"""The lowest address of a client that is no admin."""
+
 FIRST_READER = FIRST_WITH_KEY | Role.READER << DIGEST_BITS
 """The lowest address of a reader."""
 

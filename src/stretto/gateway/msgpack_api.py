@@ -13,8 +13,9 @@ from aiohttp import web
 from stretto.client.http import wire
 from stretto.client.subscription import Interest
 from stretto.core.config import Limits
-from stretto.core.errors import RequestTooLarge, StrettoError
+from stretto.core.errors import NotPermitted, RequestTooLarge, StrettoError
 from stretto.core.state_machine import name_in
+from stretto.core.timers import is_timer_call
 from stretto.gateway.access import check_may_write
 from stretto.gateway.backend import Backend
 from stretto.gateway.bodies import read_body
@@ -56,6 +57,8 @@ class MsgpackApi:
 
     async def execute(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
         body = await _decode(request, wire.Execute, self._max_bytes)
+        if any(map(is_timer_call, body.operations)):  # the replicas see only the gateway's own role, which may be admin
+            raise NotPermitted("a caller of a gateway may not fire, postpone or hold timers")
         if user.role == READER and any(operation and name_in(operation) not in self._queries for operation in body.operations):
             check_may_write(user)
         try:

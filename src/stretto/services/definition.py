@@ -26,6 +26,7 @@ from stretto.services.encoded_containers import WorkingCopies
 from stretto.services.interruption import keep_whole
 from stretto.services.lint import warn_of_definition
 from stretto.services.signatures import Mark, Method, methods_of
+from stretto.services.timers.operations import TimerOperations
 from stretto.services.undo_log import Container, Journal
 from stretto.services.values import type_name
 from stretto.services.values.encoding import encode_event
@@ -100,11 +101,13 @@ class ServiceContext:
         "random",
         "sweeps",
         "time_ns",
+        "timers",
     )
 
     def __init__(self, ordered_dicts: bool) -> None:
         self.journal: Journal = []
         self.containers: dict[str, Container] = {}
+        self.timers: dict[str, TimerOperations] = {}  # for each `Timers` among them
         self.copies = WorkingCopies(self.journal, ordered_dicts)
         self.encode_event: Callable[[Any], bytes] = encode_ordered_event if ordered_dicts else encode_event
         self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`

@@ -52,14 +52,14 @@ class _StaleCopies:
 class DeterminismCheck:
     """Executes, undoes and re-executes each call of a service on a second instance, and compares the effects.
 
-    `service` is the instance that serves the calls. It must be new, with the newest version active, and is only observed. The cost of a
-    check depends on what the call does, not on the size of the state.
+    `service` is the instance that serves the calls. It must be new, upgraded to the newest version at `upgrade_ns`, and is only observed.
+    The cost of a check depends on what the call does, not on the size of the state.
     """
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Service, upgrade_ns: int = 0) -> None:
         self._service = service
         with warnings.catch_warnings(action="ignore"):  # the first instance has given the same warnings
-            self._machine = newest(type(service))
+            self._machine = newest(type(service), upgrade_ns)
         self._machine.on_mistake = lambda error, location: None
         self._writes = WriteRecorder(self._machine.service.__stretto_context__.containers)
         self._stale = _StaleCopies()

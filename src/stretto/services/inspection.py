@@ -58,10 +58,10 @@ class CallInspector:
             for name, method in self.codec.methods.items()
         }
         machine.on_mistake = partial(self._on_mistake, machine.on_mistake)
-        machine.replace_methods(self.codec.methods)
+        machine.replace_methods(self.codec.methods | {name: self._inspected(method) for name, method in machine.timer_methods.items()})
         context.encode_event = partial(self._encode, context.encode_event, msgspec.msgpack.decode, f"an event of {self.codec.name}")
         self._warn(self._stored_losses(context.copies.initial))
-        log_clock_warnings(type(service))
+        log_clock_warnings(type(service), [each.function for each in context.timers.values()])
 
     @contextmanager
     def inspecting(self) -> Iterator[None]:

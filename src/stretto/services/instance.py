@@ -15,6 +15,7 @@ from stretto.services.deep_stack import on_own_stack, present_variables
 from stretto.services.interruption import keep_whole
 from stretto.services.lint import warn_of_instance
 from stretto.services.signatures import Method
+from stretto.services.timers.operations import add_timer_operations
 from stretto.services.undo_log import Container
 from stretto.services.values import decoder
 from stretto.services.versions import code_version, first_version, has, written
@@ -37,15 +38,22 @@ class ServiceInstance:
         self.service = service_class()
         self.mutable_attributes = mutable_attributes(self.service)
         warn_of_instance(self.service, self.mutable_attributes)
+        self.timer_methods = add_timer_operations(self.service)
         self.variables = present_variables()
         self.context = context = self.service.__stretto_context__
         context.is_initialized = True
         context.copies.close()
         context.journal.clear()
         self.containers: dict[str, Container] = dict(sorted(context.containers.items()))
-        fields = [(name, container.state_type() | msgspec.UnsetType, msgspec.UNSET) for name, container in self.containers.items()]
-        self._decode_state = decoder(msgspec.defstruct(self.name, fields, forbid_unknown_fields=True))
+        fields = [  # a container's name need not be an identifier
+            (f"field_{index}", container.state_type() | msgspec.UnsetType, msgspec.field(default=msgspec.UNSET, name=name))
+            for index, (name, container) in enumerate(self.containers.items())
+        ]
+        self._decode_struct = decoder(msgspec.defstruct(self.name, fields, forbid_unknown_fields=True))
         self._initial = self._decode_state(encode({name: container.state() for name, container in self.containers.items()}))
+
+    def _decode_state(self, contents: Any) -> dict[str, Any]:
+        return dict(zip(self.containers, msgspec.structs.astuple(self._decode_struct(contents)), strict=True))
 
     def containers_of(self, version: int) -> dict[str, Container]:
         """The containers that exist in a version, by name."""
@@ -81,8 +89,7 @@ class ServiceInstance:
         """Load the contents of a snapshot, and reset the containers that it lacks. Raises msgspec.DecodeError and changes nothing."""
         state = _at_any_depth(self._decode_state, contents)
         for name, container in self.containers.items():
-            stored = getattr(state, name)
-            container.restore(getattr(self._initial, name) if stored is msgspec.UNSET else stored)
+            container.restore(self._initial[name] if state[name] is msgspec.UNSET else state[name])
 
     def refill(self, version: int, on_finish: Callable[[], None]) -> Refill:
         """Receive a state of this version in chunks. The present state stays until the refill finishes."""
@@ -113,7 +120,7 @@ class ServiceInstance:
         """Reset the containers that do not exist in this version."""
         for name, container in self.containers.items():
             if not has(version, container):
-                container.restore(getattr(self._initial, name))
+                container.restore(self._initial[name])
 
 
 def _take_all(takers: dict[str, Container], givers: dict[str, Container]) -> None:

@@ -27,6 +27,7 @@ from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import map_values
 from stretto.services.signatures import Method
 from stretto.services.sizes import memory_of
+from stretto.services.timers.container import Timers
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import ValueType, decoder
 from stretto.services.values.evolution import (
@@ -195,7 +196,7 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
 
 
 def _kind(container: Container) -> type:
-    return next(kind for kind in (Map, SortedSet, List, Cell, Container) if isinstance(container, kind))
+    return next(kind for kind in (Timers, Map, SortedSet, List, Cell, Container) if isinstance(container, kind))
 
 
 def _declaration(container: Any) -> Any:
@@ -216,6 +217,8 @@ def _can_move(source: Container, target: Container) -> bool:
 
 
 def _keeps_keys(source: Container, target: Container) -> bool:
+    if isinstance(target, Timers):  # only `restore` builds its index
+        return False
     return isinstance(source, Map) and isinstance(target, Map) and source._key_type.declared == target._key_type.declared
 
 

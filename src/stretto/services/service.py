@@ -30,6 +30,7 @@ from stretto.services.interruption import is_interrupt, keep_whole, raise_interr
 from stretto.services.migration import check_successor, migrate, migration_bytes
 from stretto.services.signatures import Method, Runner, restored_of
 from stretto.services.sizes import SizeEstimate, weight_of
+from stretto.services.timers.schedule import ServiceSchedule
 from stretto.services.undo_log import roll_back
 from stretto.services.versions import (
     SINCE_MARK,
@@ -94,7 +95,9 @@ class ServiceMachine:
         self.running_call: Any = None
         """The decoded call that runs now, if any; its class has the method's name. The watchdog's thread samples it."""
         self.method_stats: dict[str, dict[str, float]] = {
-            name: {"seconds": 0, "slow_calls": 0, "exceptions": 0} for instance in self._instances for name in instance.methods
+            name: {"seconds": 0, "slow_calls": 0, "exceptions": 0}
+            for instance in self._instances
+            for name in instance.methods | instance.timer_methods
         }
         """This process's counters, by method. The machine counts the unexpected exceptions, and the watchdog the rest."""
         self._is_limited: Callable[[], bool] = lambda: False
@@ -102,6 +105,8 @@ class ServiceMachine:
         self._user_code: UserCode | None = None  # no `cached_property`: its use of `__dict__` slows every attribute of this object
         self.code_version = code_version(service_class)
         self._signatures: dict[int, tuple[str, ...]] = {}
+        self.timer_schedule = ServiceSchedule() if any(instance.timer_methods for instance in self._instances) else None
+        """See `stretto.core.timers.schedule_of`."""
         self._bind(self._instances[0])
         self.version = 1
         self.set_cluster_version(CLUSTER_VERSION)
@@ -121,11 +126,16 @@ class ServiceMachine:
         self._mutable_attributes.update(self._constants[self._index_of(self.version)].take_changed())
         return sorted(self._mutable_attributes)
 
+    @property
+    def timer_methods(self) -> dict[str, Method]:
+        """The hidden operations of the active class, by name."""
+        return self._instance.timer_methods
+
     def _bind(self, instance: ServiceInstance) -> None:
         """Send calls to this instance. Its fields are copied, since every call reads them."""
         self._instance = instance
         self.service: Service = instance.service
-        self._methods = methods = checked_methods(type(self.service))
+        self._methods = methods = checked_methods(type(self.service)) | instance.timer_methods
         self._variables = instance.variables
         self._context: ServiceContext = instance.context
         self._journal = self._context.journal
@@ -148,6 +158,8 @@ class ServiceMachine:
             self._bind(instance)
         self.version = version
         instance.show(version)
+        if self.timer_schedule is not None:
+            self.timer_schedule.active = {name: each for name, each in self._context.timers.items() if has(version, each.timers)}
         is_legacy = self._context.cluster_version < 3
         self._decode = self._decode_legacy if is_legacy else self._decode_newest
         methods = [method.legacy if is_legacy and method.legacy else method for method in self._methods.values()]
@@ -448,10 +460,10 @@ class ServiceMachine:
         return self._signatures[version]
 
 
-def newest(service_class: type[Service]) -> ServiceMachine:
-    """A machine outside a cluster, with the newest version active. Raises ApplicationError with which its upgrade failed."""
+def newest(service_class: type[Service], time_ns: int = 0) -> ServiceMachine:
+    """A machine outside a cluster, upgraded to the newest version at this time. Raises ApplicationError with which that failed."""
     machine = ServiceMachine(service_class)
-    result = machine.change_version(machine.code_version, 0, 0)
+    result = machine.change_version(machine.code_version, time_ns, 0)
     if result.startswith(FAILURE):
         raise ServiceCodec(service_class).failure(result)
     return machine

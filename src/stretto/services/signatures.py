@@ -182,7 +182,7 @@ def methods_of(service_class: type) -> dict[str, Method]:
         for name, member in vars(base).items():
             mark = getattr(member, "__stretto_mark__", None)
             if mark is not None:
-                build = partial(_method, f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
+                build = partial(compile_method, f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
                 gated = getattr(member, "__stretto_gated__", "")
                 methods[name] = replace(build(), legacy=build(without=gated), added_parameters=1) if gated else build()
             elif name in methods:
@@ -206,7 +206,8 @@ class Mark:
     until: int | None
 
 
-def _method(where: str, name: str, mark: Mark, function: Callable[..., Any], ordered_dicts: bool, without: str = "") -> Method:
+def compile_method(where: str, name: str, mark: Mark, function: Callable[..., Any], ordered_dicts: bool, without: str = "") -> Method:
+    """Build a method from its function's annotations, omitting the parameter `without`. Raises TypeError if they are not allowed."""
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{where}: an operation is an ordinary method, not async and not a generator")
     parameters, defaults, result_type = _signature(where, function)

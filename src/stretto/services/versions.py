@@ -127,6 +127,11 @@ def since_of(tag: str) -> int:
     return int(since) if since.isascii() and since.isdigit() and len(since) < 10 else 1
 
 
+def is_opaque(record: Any) -> bool:
+    """Whether a record is one of Stretto's own, whose fields may differ between releases that run side by side."""
+    return "__stretto_opaque__" in vars(record)
+
+
 def written(declared: Any) -> str:
     """A type as text that is equal only for types with one encoding: with the fields of structs and the members of enumerations."""
     return _written(inspect.type_info(declared), ())
@@ -140,7 +145,7 @@ def _written(info: Any, within: tuple[Any, ...]) -> str:
     if isinstance(info, inspect.EnumType):
         return f"{info.cls.__name__}({', '.join(repr(member.value) for member in info.cls)})"
     if hasattr(info, "fields"):
-        if info.cls in within:
+        if info.cls in within or is_opaque(info.cls):
             return str(info.cls.__name__)
         inner = (*within, info.cls)
         fields = [f"{field.encode_name}: {_written(field.type, inner)}{'' if field.required else ' = ...'}" for field in info.fields]

@@ -6,12 +6,13 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import chain
+from itertools import chain, islice
 from time import process_time
 from typing import TYPE_CHECKING
 
 from stretto.core.errors import ApplicationError, OperationFailed
-from stretto.core.state_machine import Interrupted, Undo
+from stretto.core.state_machine import FAILURE, Interrupted, Undo
+from stretto.core.timers import CALL_PREFIX, DueTimer
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, newest
 from stretto.testing.calls import Call, OtherProcess
 from stretto.testing.time_limit import TimeLimit
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
     from stretto.testing.drawing import Arguments
 
 _PART = 8
+
+_TIMERS_BETWEEN, _TIMERS_AFTER = 2, 8
+"""The most timers that fire before each drawn call, and after the last one."""
 
 
 def check_service(
@@ -42,6 +46,8 @@ def check_service(
       instance restored from a snapshot, on a deeper stack, and in a process with another hash seed;
     - queries change nothing.
 
+    Timers fire between the operations and after them, and their methods are checked likewise.
+
     Parameters: `arguments["method"]["parameter"]`, a hypothesis strategy to draw an argument from, instead of its annotation;
     `max_examples`, how many sequences; `max_operations`, how many operations in one; `seed`, equal seeds give equal operations;
     `operation_seconds`, how long one operation may compute; `max_seconds`, after how much processor time no further sequence is begun.
@@ -61,10 +67,13 @@ def check_service(
 
     codec = ServiceCodec(service_class)
     again = f"seed {seed}: check_service({service_class.__name__}, seed={seed}) finds it again"
-    progress = _Progress(codec, max_examples, max_seconds)
     # Several lists, since hypothesis rarely draws a long one.
     parts = st.lists(calls_of_service(codec, arguments or {}), max_size=_PART)
     calls = st.tuples(*[parts] * max(1, max_operations // _PART)).map(lambda drawn: [*chain(*drawn)])
+    sample = newest(service_class)
+    timer_calls = [CALL_PREFIX + name for name in sample.timer_schedule.active] if sample.timer_schedule else []
+    codec.methods = codec.methods | {name: sample.timer_methods[name] for name in timer_calls}  # these are inserted, and not drawn
+    progress = _Progress(codec, max_examples, max_seconds)
     with OtherProcess(service_class) as other, TimeLimit(operation_seconds) as limit:
 
         @hypothesis.seed(seed)
@@ -80,6 +89,7 @@ def check_service(
         def trial(calls: list[Call]) -> None:
             if progress.goes_on():
                 with progress.trying():
+                    calls = _with_timers(service_class, codec, calls) if timer_calls else calls
                     _Trial(service_class, codec, calls, progress).run(other)
 
         try:
@@ -99,6 +109,37 @@ def check_service(
             raise
     for text in progress.shortcomings():
         warnings.warn(f"{service_class.__name__}: {text}", stacklevel=2)
+
+
+def _with_timers(service_class: type[Service], codec: ServiceCodec, drawn: Sequence[Call]) -> list[Call]:
+    """Insert the calls that fire timers. A cluster fires them late, so some drawn calls overtake the timers that are due."""
+    machine = newest(service_class)
+    machine.on_mistake = lambda error, location: None  # the trial reports it
+    schedule = machine.timer_schedule
+    assert schedule is not None
+    calls: list[Call] = []
+    failed: list[DueTimer] = []
+
+    def add(call: Call) -> bytes:
+        calls.append(call)
+        return machine.execute(codec.encode(call.method, call.arguments), call.time_ns, call.entropy)[0]
+
+    def fire(timer: DueTimer) -> None:
+        time_ns = max(timer.due_ns, calls[-1].time_ns if calls else 0)
+        if add(Call(CALL_PREFIX + timer.container, (timer.key, timer.due_ns, 0), time_ns, len(calls))).startswith(FAILURE):
+            failed.append(timer)
+
+    def due(time_ns: int) -> Iterator[DueTimer]:
+        while timer := next((each for each in schedule.sweep(time_ns) if each not in failed), None):
+            yield timer
+
+    for call in drawn:
+        for timer in islice(due(call.time_ns), call.entropy % (_TIMERS_BETWEEN + 1)):
+            fire(timer)
+        add(call)
+    for timer in islice(due(2**62), _TIMERS_AFTER):
+        fire(timer)
+    return calls
 
 
 class _Progress:

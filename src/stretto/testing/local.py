@@ -11,9 +11,12 @@ from stretto.client.calls import described_as
 from stretto.client.embedded.cluster import clock_step_ns
 from stretto.client.misuse import StateGuard
 from stretto.core.errors import OperationFailed
+from stretto.core.timers import DueTimer
 from stretto.services.determinism import DeterminismCheck
+from stretto.services.failures import logger
 from stretto.services.inspection import CallInspector
 from stretto.services.service import Service, newest
+from stretto.services.timers.schedule import fire_between
 
 _START_NS = 1_000_000_000
 _CALL_NS = 1_000_000
@@ -28,12 +31,12 @@ class Local(StateGuard):
 
     def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = False) -> None:
         self._service = service_class
-        self._machine = newest(service_class)
+        self._machine = newest(service_class, _START_NS)
         self._machine.on_mistake = self._keep_mistake
         self._inspector = CallInspector(self._machine)
         self._codec = self._inspector.codec
         self._mistake: BaseException | None = None
-        self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
+        self._determinism = DeterminismCheck(self._machine.service, _START_NS) if check_determinism else None
         self._random = Random(seed)
         self._now_ns = _START_NS
         for name in self._codec.methods:
@@ -45,16 +48,37 @@ class Local(StateGuard):
         raise AttributeError(f"{self._codec.name} has no operation {name!r}; it has {', '.join(sorted(self._codec.methods))}")
 
     def advance(self, seconds: float) -> None:
-        """Move the clock that the service reads as `self.now_ns` forward by `seconds`.
+        """Move the clock that the service reads as `self.now_ns` forward by `seconds`. Timers fire on the way, each at its time.
 
+        If a timer's method raises anything but an ApplicationError, the clock stops there, and this raises OperationFailed.
         Raises ValueError if the time is negative, infinite or NaN, and TypeError if it is not a number.
         """
-        self._now_ns += clock_step_ns(seconds)
+        self.__pass_time(clock_step_ns(seconds))
+
+    def __pass_time(self, step_ns: int) -> None:
+        end_ns, self._mistake = self._now_ns + step_ns, None
+        if self._machine.timer_schedule is not None:
+            fire_between(self._machine.timer_schedule, self._now_ns, end_ns, self.__execute, self.__on_timer_failure)
+        self._now_ns = end_ns
+
+    def __on_timer_failure(self, timer: DueTimer, result: bytes) -> None:
+        if isinstance(error := self._codec.failure(result), OperationFailed):
+            error.add_note(f"in the call of the timer {timer.key!r} in {timer.container}")
+            raise error from self._mistake
+        logger.warning(timer.warning(result))
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         operation = self._codec.encode(name, args, kwargs)
-        self._now_ns += _CALL_NS
-        self._mistake = None
+        self.__pass_time(_CALL_NS)
+        result = self.__execute(operation, self._now_ns)
+        try:
+            return self._codec.decode(name, result)
+        except OperationFailed as failed:
+            failed.__cause__ = self._mistake  # with its traceback
+            raise
+
+    def __execute(self, operation: bytes, time_ns: int) -> bytes:
+        self._now_ns = time_ns
         entropy = self._random.getrandbits(32)
         with self._inspector.inspecting():
             result, _ = self._machine.execute(operation, self._now_ns, entropy)
@@ -63,12 +87,8 @@ class Local(StateGuard):
                 difference = self._determinism.check(operation, self._now_ns, entropy, result)
                 setstate(random_state)
                 if difference is not None:
-                    warnings.warn(f"{difference}. If a mock causes this, call local without check_determinism", stacklevel=2)
-        try:
-            return self._codec.decode(name, result)
-        except OperationFailed as failed:
-            failed.__cause__ = self._mistake  # with its traceback
-            raise
+                    warnings.warn(f"{difference}. If a mock causes this, call local without check_determinism", stacklevel=3)
+        return result
 
     def _keep_mistake(self, error: BaseException, location: str) -> None:
         self._mistake = error

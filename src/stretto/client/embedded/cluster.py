@@ -5,20 +5,23 @@ from __future__ import annotations
 import logging
 import os
 import time
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import isfinite
 from random import Random
-from threading import RLock
+from threading import Event, RLock, Thread
 
 from stretto.client.embedded.broker import Broker
 from stretto.core.config import Limits
 from stretto.core.errors import ClusterClosed, RequestTooLarge
 from stretto.core.results import too_large
+from stretto.core.timers import SWEEP_INTERVAL_NS, DueTimer
 from stretto.replication.messages import StaleReply
 from stretto.services.determinism import DeterminismCheck
 from stretto.services.inspection import CallInspector
 from stretto.services.service import Service, newest
+from stretto.services.timers.schedule import fire_between
 
 logger = logging.getLogger("stretto.client")
 
@@ -47,6 +50,7 @@ class EmbeddedCluster:
         """Move the cluster's clock, which also follows real time, forward by `seconds`, as if all clients had been paused for so long.
 
         Shorter leases end, even those of a running `hold` or `take`. Delayed jobs become due, and waiting callers try again.
+        Timers fire on the way, each at its time.
         Raises ValueError unless the time is finite and not negative.
         """
         self.replica.advance(clock_step_ns(seconds))
@@ -69,15 +73,18 @@ class EmbeddedReplica:
         self.cluster_id = os.urandom(16)
         self.lock = RLock()
         self.broker = Broker(self.cluster_id)
-        self._machine = newest(service_class)
+        started_ns = time.time_ns()
+        self._machine = newest(service_class, started_ns)
         self._machine.on_mistake = _log_exception
         self.inspector = CallInspector(self._machine)
-        self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
+        self._determinism = DeterminismCheck(self._machine.service, started_ns) if check_determinism else None
         self._limits = limits
         self._random = Random(seed)
         self._now_ns = 0  # of the last operation; it never decreases
         self._offset_ns = 0  # from the wall clock
         self._is_executing = False
+        if self._machine.timer_schedule is not None:
+            Thread(target=_fire_in_real_time, args=(weakref.ref(self),), name="stretto timers", daemon=True).start()
 
     def check_process(self) -> None:
         """Raise ClusterClosed in a forked child, whose calls would change only its own copy of the state."""
@@ -88,14 +95,26 @@ class EmbeddedReplica:
         """See `EmbeddedCluster.advance`."""
         self.check_process()
         with self.lock:
+            end_ns = self._now_ns + step_ns
+            self.fire_timers(step_ns)
             self._offset_ns += step_ns
-            self._now_ns += step_ns
+            self._now_ns = max(self._now_ns, end_ns)
             self.broker.wake_waiters()
 
-    def execute(self, operation: bytes) -> bytes:
-        """Execute an operation, publish its events, and return its result. Raises AssertionError if it is not deterministic."""
+    def fire_timers(self, ahead_ns: int = 0) -> None:
+        """Fire the timers that are due now, or within `ahead_ns`. Raises what `execute` does."""
+        if self._machine.timer_schedule is not None:
+            with self.lock:
+                now_ns = max(self._now_ns, time.time_ns() + self._offset_ns)
+                fire_between(self._machine.timer_schedule, now_ns, now_ns + ahead_ns, self.execute, _log_timer_failure)
+
+    def execute(self, operation: bytes, time_ns: int | None = None) -> bytes:
+        """Execute an operation, publish its events, and return its result. Raises AssertionError if it is not deterministic.
+
+        `time_ns` replaces the clock's reading.
+        """
         with self._executing(operation):
-            now_ns = self._now_ns = max(self._now_ns + 1, time.time_ns() + self._offset_ns)
+            now_ns = self._now_ns = max(self._now_ns + 1, time.time_ns() + self._offset_ns if time_ns is None else time_ns)
             entropy = self._random.getrandbits(32)
             self._machine.events.clear()
             result, undo = self._machine.execute(operation, now_ns, entropy)
@@ -128,6 +147,22 @@ class EmbeddedReplica:
                     yield
             finally:
                 self._is_executing = False
+
+
+def _fire_in_real_time(reference: weakref.ref[EmbeddedReplica]) -> None:
+    """Fire timers as they come due, until the cluster is freed."""
+    never = Event()  # a test may have patched `time.sleep`
+    while (replica := reference()) is not None:
+        try:
+            replica.fire_timers()
+        except Exception:  # a method is not deterministic, or a filter has made a warning an error
+            logger.exception("the check of a timer's call failed")
+        del replica
+        never.wait(SWEEP_INTERVAL_NS / 1e9)
+
+
+def _log_timer_failure(timer: DueTimer, result: bytes) -> None:
+    logger.warning(timer.warning(result))
 
 
 def _log_exception(error: BaseException, location: str) -> None:

@@ -6,9 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
+from stretto.core.node import Address
 from stretto.core.results import FEW, LARGE, are_large, reference_to, references_to, too_large
-from stretto.core.roles import FIRST_READER, NOT_PERMITTED
+from stretto.core.roles import FIRST_READER, FIRST_WRITER, NOT_PERMITTED
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, BatchMachine, Interrupted, StateMachine, Undo
+from stretto.core.timers import ADMINS_ONLY, has_timers, is_timer_call
 from stretto.replication.messages import Configuration, Request, Results
 
 KeepResult = Callable[[bytes, bytes], None]
@@ -24,14 +26,15 @@ def execute(
     Each large result goes to `keep` at once, since all of them together may not fit the memory.
     """
     operations, entropy, reads_only = request.operations, request.entropy, request.client >= FIRST_READER
+    needs_admin = request.client >= FIRST_WRITER and has_timers(machine) and any(map(is_timer_call, operations))
     results: list[bytes] = []
     undos: list[Undo] = []
     try:
-        if len(operations) > 1 and not reads_only and "execute_all" in vars(type(machine)):
+        if len(operations) > 1 and not reads_only and not needs_admin and "execute_all" in vars(type(machine)):
             on_large = partial(shorten, machine, configuration.max_result_bytes, keep)
             cast(BatchMachine, machine).execute_all(operations, time_ns, entropy, results, undos, on_large)
         else:
-            run = machine.execute
+            run = partial(execute_as, request.client, machine) if needs_admin else machine.execute
             for operation in operations:
                 result, undo = run(operation, time_ns, entropy)
                 if reads_only and undo is not None:
@@ -55,6 +58,13 @@ def execute(
                 keep(reference, result)
         results = short
     return tuple(results), tuple(undos)
+
+
+def execute_as(client: Address, machine: StateMachine, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
+    """Execute this client's operation on a machine that has timers. Only an admin may call them."""
+    if client >= FIRST_WRITER and is_timer_call(operation):
+        return ADMINS_ONLY, None
+    return machine.execute(operation, time_ns, entropy)
 
 
 def shorten(machine: StateMachine, max_bytes: int, keep: KeepResult | None, result: bytes, undo: Undo) -> tuple[bytes, Undo]:

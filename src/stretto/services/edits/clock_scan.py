@@ -11,7 +11,7 @@ import linecache
 import os
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType
@@ -45,26 +45,27 @@ class _Use(NamedTuple):
     remedy: str
 
 
-def clock_warnings(service_class: type) -> tuple[str, ...]:
+def clock_warnings(service_class: type, timer_functions: Sequence[Any] = ()) -> tuple[str, ...]:
     """A warning for each use of a clock or of randomness whose value is not only logged."""
     if service_class not in _scanned:
         _scanned[service_class] = ()
         with suppress(Exception):
-            _scanned[service_class] = tuple(_scan(service_class))
+            _scanned[service_class] = tuple(_scan(service_class, timer_functions))
     return _scanned[service_class]
 
 
-def log_clock_warnings(service_class: type) -> None:
+def log_clock_warnings(service_class: type, timer_functions: Sequence[Any] = ()) -> None:
     """Log the warnings, once for each class. `warnings.warn` would fail programs that run with `-W error`."""
     if service_class not in _logged:
         _logged.add(service_class)
-        for text in clock_warnings(service_class):
+        for text in clock_warnings(service_class, timer_functions):
             logger.warning(text)
 
 
-def _scan(service_class: Any) -> Iterator[str]:
+def _scan(service_class: Any, timer_functions: Sequence[Any]) -> Iterator[str]:
     entries = [(name, attribute_of(service_class, name)) for name, each in service_class.__stretto_methods__.items() if not each.is_query]
     entries += [(name, vars(base).get(name)) for base in service_class.__mro__ for name in _HOOKS]
+    entries += [(function.__name__, function) for function in timer_functions]
     scanner = _Scanner(Project(service_class))
     callers: dict[_Use, set[str]] = {}
     for name, function in entries:

@@ -20,6 +20,7 @@ from msgspec import Struct, inspect
 from stretto.services.containers import List, SortedSet
 from stretto.services.undo_log import Container
 from stretto.services.values.models import ModelUnion, expand
+from stretto.services.versions import is_opaque
 
 Type: TypeAlias = tuple[int, ...]
 """The alternatives of a type, as indices of `Layout.shapes`. Plain scalars and `Any` have none."""
@@ -132,7 +133,7 @@ class _ShapeTable:
         self._classes[info.cls] = self._append(record)  # before its fields, which may refer to it
         if getattr(info, "tag", None) is not None:
             record.tags[0 if record.is_positional else info.tag_field] = (info.tag,)
-        for position, field in enumerate(info.fields, start=len(record.tags)):
+        for position, field in enumerate(() if is_opaque(info.cls) else info.fields, start=len(record.tags)):
             key = position if record.is_positional else field.encode_name
             record.fields[key] = Field(field.name, self.add(field.type), _default_texts(field.default))
             if isinstance(field.type, inspect.LiteralType) and all(map(_is_key, field.type.values)):

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from stretto.core.timers import CALL_PREFIX
 from stretto.core.user_code import LossyEdit, UserCode
 from stretto.services.edits.clock_scan import clock_warnings
 from stretto.services.edits.layout import Layout, layout_of
@@ -35,6 +36,7 @@ class ServiceCode(UserCode):
         self._class: type = type(newest.service)
         self._instances = instances
         self._operations = frozenset(tag_of(name, method.since) for name, method in newest.methods.items() if not method.is_query)
+        self._operations |= frozenset(CALL_PREFIX + name for name in newest.context.timers)
         self._layouts: dict[int, bytes] = {}
         if self._class not in _fingerprints:
             _fingerprints[self._class] = Project(self._class).fingerprint()
@@ -42,7 +44,7 @@ class ServiceCode(UserCode):
         self.accepts_loss = os.environ.get(ACCEPT_EDIT) == self.fingerprint
 
     def clock_warnings(self) -> tuple[str, ...]:
-        return clock_warnings(self._class)
+        return clock_warnings(self._class, [each.function for each in self._instances[-1].context.timers.values()])
 
     def editable_operations(self, version: int) -> frozenset[str]:
         return self._operations if version == self._instances[-1].versions[-1] else frozenset()
