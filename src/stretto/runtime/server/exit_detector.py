@@ -76,9 +76,11 @@ class ExitWatch:
             if sock.getsockname() == endpoint_of(endpoint):  # the kernel has connected it to itself, so the port was free
                 raise ConnectionRefusedError
             self._was_open, self.has_ended = True, False
-            with suppress(TimeoutError):
+            try:
                 async with asyncio.timeout(_RENEW_S):
                     await loop.sock_recv(sock, 1)
+            except (TimeoutError, ConnectionResetError) as error:
+                error.__traceback__ = None  # asyncio's frames hold the future, which holds the error; see `gc_policy`
 
 
 class ExitDetector:

@@ -80,16 +80,24 @@ def _stray_finder(info: inspect.Type) -> Callable[[Any], bool]:
                 if _has_records(field.type) and field.name not in nested.setdefault(kind, []):
                     nested[kind].append(field.name)
 
-    def has_strays(value: Any) -> bool:
-        kind = type(value)
+    return _StrayFinder(field_counts, nested).has_strays
+
+
+@dataclasses.dataclass(slots=True)
+class _StrayFinder:
+    """The result of `_stray_finder`. A recursive closure would be a reference cycle, and each state transfer would leak one."""
+
+    field_counts: dict[type, int]
+    nested: dict[type, list[str]]
+
+    def has_strays(self, value: Any) -> bool:
+        kind, field_counts = type(value), self.field_counts
         if kind in field_counts:
             if len(value.__dict__) > field_counts[kind]:
                 return True
         elif field_counts and isinstance(value, dict | list | tuple):
-            return any(map(has_strays, value.values() if isinstance(value, dict) else value))
-        return kind in nested and any(map(has_strays, map(partial(getattr, value), nested[kind], repeat(None))))
-
-    return has_strays
+            return any(map(self.has_strays, value.values() if isinstance(value, dict) else value))
+        return kind in self.nested and any(map(self.has_strays, map(partial(getattr, value), self.nested[kind], repeat(None))))
 
 
 def _has_records(info: inspect.Type) -> bool:
