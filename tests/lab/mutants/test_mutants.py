@@ -68,10 +68,14 @@ def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
         ("adaptive-prepare-drops-later-entries", "follower lost an entry"),
         ("adaptive-merge-drops-the-fast-path", "merge lost an entry"),
         ("query-relayed-by-the-leader-alone", "result without a quorum"),
-        ("fence-not-persisted", "leader resumed its view"),
-        ("fence-not-awaited", "leader resumed its view"),
-        ("compaction-drops-the-fence", "leader resumed its view"),
-        ("replies-leave-early", "reply before its sync"),
+        ("fence-not-persisted", "Prepare without a fence"),
+        ("fence-not-awaited", "Prepare without a fence"),
+        ("fence-of-an-earlier-view", "Prepare without a fence"),
+        ("compaction-drops-the-fence", "Prepare without a fence"),
+        ("repair-leaves-early", "Prepare without a fence"),
+        ("replies-leave-early", "message before its sync"),
+        ("relayed-reply-of-follower-leaves-early", "message before its sync"),
+        ("relayed-reply-of-leader-leaves-early", "message before its sync"),
     ],
 )
 def test_fuzz_finds_a_broken_rule_of_the_specification_within_20_runs(name: str, kind: str) -> None:

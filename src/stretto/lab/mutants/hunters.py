@@ -155,7 +155,7 @@ def after(beginning: Script, seconds: float = 180) -> Hunter:
 
 
 def scenario(test: str, seconds: float = 60) -> Hunter:
-    """One test of `tests/scenarios`. For a bug that only costs time, or that another mechanism hides from the searches."""
+    """One test, by its path from `tests/scenarios`. For a bug that only costs time, or that another mechanism hides from the searches."""
     return Hunter(PYTEST, (test,), seconds)
 
 

@@ -351,6 +351,11 @@ class Simulation:
             self.world.watch = self._watch
             self.world.watch_disk = self._watch_disk
             self.world.on_delivery = self._delivered
+            self.world.on_early_send = self._sent_early
+
+    def _sent_early(self, machine: Machine, stored_view: int) -> None:
+        if hasattr(machine.node, "view_change"):  # a protocol without the shared view change has no fence, and rules of its own
+            self._early_sends.on_send(machine.address, machine.sent_early, stored_view)
 
     def _committed(self, position: int, summary: bytes, entry: Any, results: Sequence[bytes] | None) -> None:
         self._calls.committed(position, summary, entry, results)

@@ -96,6 +96,8 @@ class World:
         self.tap: Callable[[Address, Address, list[Message]], None] | None = None
         self.on_delivery: Callable[[Machine, Address, Message], None] | None = None
         """Called with the receiver, the sender and the message, before a node handles it."""
+        self.on_early_send: Callable[[Machine, int], None] | None = None
+        """Called with a machine whose `sent_early` leave now, and the last view on its disk."""
         self.on_early_prepare: Callable[[Machine, int, int], None] | None = None
         """Called with a leader that has sent entries before its sync, and the times at which that sync begins and ends."""
         self.on_progress: Callable[[], None] | None = None

@@ -1,18 +1,15 @@
-"""Checks a replica that restarts after a crash during a sync, against the messages that had left before that sync.
+"""Checks each message that leaves before its sync, and a replica that restarts after a crash during that sync.
 
-A broken rule shows here at once. To lose a call, it would take a second fault at the right moment.
+A broken rule shows here at once. To lose a call, it would take one or two more faults at the right moment.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from stretto.core.node import Address, Replica
 from stretto.lab.verify.violation import Violation
-
-_REPLIES = ("AdaptiveReply", "QueryReply", "PrepareOk")
-"""The messages by which a replica counts in a quorum for its log up to their `position`."""
 
 
 def is_prepare(message: Any) -> bool:
@@ -20,12 +17,33 @@ def is_prepare(message: Any) -> bool:
     return type(message).__name__ == "Prepare"
 
 
+def view_after(records: Iterable[Any], view: int = -1) -> int:
+    """The view in which a replica restarts with these records, if the records before them have it restart in `view`."""
+    for record in records:
+        if type(record).__name__ in ("StartViewChange", "StartView"):
+            view = record.view
+    return view
+
+
 class EarlySendObserver:
-    """The observer of all replicas. Its check raises Violation."""
+    """The observer of all replicas. Its checks raise Violation."""
 
     def __init__(self) -> None:
         self.lost_entries = 0
         """The entries that leaders had sent, and lacked after a restart."""
+
+    def on_send(self, address: Address, sent: Sequence[Any], stored_view: int) -> None:
+        """Check the messages that leave before a sync. `stored_view`: the view in which the replica would restart without that sync.
+
+        A relay promises nothing. A Prepare needs the fence: a later view on the disk.
+        """
+        for message in sent:
+            if is_prepare(message):
+                if stored_view <= message.view:
+                    reason = f"replica {address} sent position {message.first} of view {message.view} before its sync"
+                    raise Violation("Prepare without a fence", f"{reason}, and could resume that view after a crash")
+            elif (name := type(message).__name__) != "Relay":
+                raise Violation("message before its sync", f"replica {address} sent its {name} while it had records that were not durable")
 
     def on_restart(self, address: Address, replica: Replica, sent: Sequence[Any]) -> None:
         """Check a replica that has kept its disk. `sent`: the messages that left before its interrupted sync."""
@@ -36,7 +54,4 @@ class EarlySendObserver:
                 if lost and replica.view <= message.view:
                     reason = f"replica {address} restarted in view {replica.view} without position {min(lost)}"
                     raise Violation("leader resumed its view", f"{reason}, which it had sent in view {message.view}")
-            elif type(message).__name__ in _REPLIES and message.position > last:
-                reason = f"replica {address} had replied about position {message.position}, and restarted with a log up to {last}"
-                raise Violation("reply before its sync", reason)
         self.lost_entries += len(lost)

@@ -1,0 +1,116 @@
+"""Bugs in what leaves before a sync: Prepares behind a fence, and relayed queries."""
+
+from __future__ import annotations
+
+from stretto.lab.mutants.hunters import early_prepares, scenario, steady
+from stretto.lab.mutants.mutant import Mutant
+
+_VIEWS = "stretto.replication.views.view_change"
+_LEADER_LOG = "stretto.replication.leader.log_replication"
+_BURSTS = "stretto.runtime.host.bursts"
+
+_HOST_TEST = "../runtime/datadir/test_disk.py::test_an_early_send_takes_no_other_message_and_skips_no_sync"
+"""The simulator is a host itself, so no search runs the real one."""
+
+_QUERY_REPLY = "QueryReply(self.group.view, message.number, log.last, log.last_hash, results, tag, is_matched, is_relayed)"
+_REPAIR = "self._prepare(first, log.chunk(first, log.last, self.memory.message_bytes(self._max_bytes)))"
+
+
+def _early_query_reply(role: str) -> Mutant:
+    return Mutant(
+        f"relayed-reply-of-{role}-leaves-early",
+        f"A {role}'s reply to a relayed query waits for its sync",
+        "stretto.replication.reads.queries",
+        f"self.port.send(client, {_QUERY_REPLY})",
+        f"""self.port.send(client, reply := {_QUERY_REPLY})
+        if is_relayed and self.port.durable and self.group.is_leader == {role == "leader"}:
+            self.port.expedite(reply)""",
+        steady("crash,loss", "queries=1", "writes_as_queries=false", protocol="adaptive", durability="disk", operations=200),
+    )
+
+
+MUTANTS = (
+    Mutant(
+        "fence-not-persisted",
+        "A leader that sends entries before it syncs them never resumes its view",
+        _VIEWS,
+        "self.group.incarnations, self.group.view + 1))",
+        "self.group.incarnations, self.group.view))",
+        early_prepares(),
+    ),
+    Mutant(
+        "fence-not-awaited",
+        "The fence is on disk before the first Prepare leaves early",
+        _VIEWS,
+        "written > self._fenced_at",
+        "written >= self._fenced_at",
+        early_prepares(),
+    ),
+    Mutant(
+        "compaction-drops-the-fence",
+        "The records that replace all earlier ones in a compaction include the fence",
+        _VIEWS,
+        "group.view if self._fenced_at is None else group.view + 1",
+        "group.view",
+        early_prepares("limits.checkpoint_operations=5", "disk.compaction.spread_ns=1000"),
+    ),
+    Mutant(
+        "replies-leave-early",
+        "The leader's replies wait for its sync, even if its Prepares do not",
+        "stretto.core.early_send",
+        "set(map(id, expedited))",
+        "{id(message) for messages in outbox.values() for message in messages}",
+        early_prepares(),
+    ),
+    Mutant(
+        "fence-of-an-earlier-view",
+        "A leader stores a fence in each view that it leads",
+        _VIEWS,
+        "        self._fenced_at = None\n",
+        "",
+        steady("notice,pause", "queries=0", protocol="multipaxos", durability="disk", operations=200),
+    ),
+    Mutant(
+        "repair-leaves-early",
+        "The Prepares of log repair wait for the sync, since the fast path has no fence",
+        _LEADER_LOG,
+        f"return self.port.send(follower, {_REPAIR})",
+        f"""self.port.send(follower, message := {_REPAIR})
+        return self._early_port and self._early_port.expedite(message)""",
+        early_prepares(),
+    ),
+    _early_query_reply("follower"),
+    _early_query_reply("leader"),
+    Mutant(
+        "held-query-stalls-a-prepare",
+        "A follower takes over a Prepare even if a state transfer has passed a query that it holds",
+        _LEADER_LOG,
+        "max(1, self.pause_at() - self.matched)",
+        "max(0, self.pause_at() - self.matched)",
+        scenario("test_early_prepares.py::test_a_query_held_during_a_state_transfer_does_not_stall_the_next_prepare"),
+    ),
+    Mutant(
+        "failed-early-send-skips-the-sync",
+        "A host syncs before its replies leave, even if the early send has failed",
+        _BURSTS,
+        "            self.on_send_error(error)\n        self.sync_now()\n",
+        "            return self.on_send_error(error)\n        self.sync_now()\n",
+        scenario(_HOST_TEST),
+    ),
+    Mutant(
+        "hint-counts-as-pending",
+        "A host expects no sync after a burst that has persisted only hints",
+        "stretto.runtime.datadir.disk",
+        "        return self._store.pending\n",
+        "        return self._store.pending or self._store.has_hints\n",
+        scenario(_HOST_TEST),
+    ),
+    Mutant(
+        "votes-leave-early",
+        "A host sends only the marked messages early, and no others to the same peers",
+        _BURSTS,
+        "take_expedited(wire.outbox, expedited)",
+        "take_expedited(wire.outbox, [each for peer in self._peers.other_replicas for each in wire.outbox.get(peer, ())])",
+        scenario(_HOST_TEST),
+    ),
+)
