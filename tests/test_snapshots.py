@@ -98,6 +98,8 @@ NOT_IN_SNAPSHOT = {
     **{f"CheckpointWriter.{name}": ARRIVED for name in ("_chunks", "_sink", "written")},
     "ReplicatedState.arrival": ARRIVED,
     "Checkpoints.readers": FOLLOWED,
+    "Checkpoints.steps": STATISTIC,
+    "Checkpoints._has_received": "only decides when a disk is compacted",
     "Checkpoints._freed": "only takes memory",
     "Checkpoints.without_undo": "only takes memory",
     "Checkpoints.replaced": "counts to 32 MiB, which no search reaches",
