@@ -8,6 +8,9 @@ version 2 those of 0.3, and version 3 those of 0.4.
 CLUSTER_VERSION = 4
 """The newest cluster version that this release supports."""
 
+SCHEMA_VERSION = 4
+"""The first cluster version at which replicas normalize their values after an edit; see `stretto.replication.rsm.schema`."""
+
 
 def unsupported(cluster_version: int) -> str:
     """The reason why a process cannot use a state of this later cluster version."""

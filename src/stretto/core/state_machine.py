@@ -288,6 +288,20 @@ def set_cluster_version(machine: StateMachine, cluster_version: int) -> None:
 
 
 @runtime_checkable
+class SchemaMachine(StateMachine, Protocol):
+    """A state machine whose stored types may be edited between two starts; see `stretto.replication.rsm.schema`."""
+
+    def schema_checksum(self, version: int) -> int:
+        """A checksum of the stored types of a version. Machines with equal signatures must give the same, in every release."""
+
+    def normalize(self, *, defaults_only: bool = False) -> None:
+        """Give equal values equal bytes. This has no undo data. With `defaults_only`, no value gains a field."""
+
+    def normalization_seconds(self) -> float:
+        """Roughly how long `normalize` would take."""
+
+
+@runtime_checkable
 class LegacyMachine(StateMachine, Protocol):
     """A state machine whose outcomes changed in release 0.2, before there was a cluster version."""
 
@@ -396,6 +410,9 @@ _OPTIONAL = (
     "raise_shortages",
     "set_memory_alarm",
     "set_cluster_version",
+    "schema_checksum",
+    "normalize",
+    "normalization_seconds",
     "with_legacy_rules",
 )
 """The attributes that the protocols above add to StateMachine, except `version`, which changes."""

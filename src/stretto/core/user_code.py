@@ -36,6 +36,14 @@ class UserCode(ABC):
         """Describe the stored types of a version, for `loss_check` in later code."""
 
     @abstractmethod
+    def added_fields(self, layout: bytes) -> list[str]:
+        """The fields, as `Class.field`, that this code's records have beyond those of a stored layout."""
+
+    @abstractmethod
+    def factory_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        """As `loss_check`, for stored records that would get another default on each replica."""
+
+    @abstractmethod
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         """A function that takes each chunk of a state with this layout, and raises LossyEdit; None if no data is at risk."""
 
@@ -52,6 +60,9 @@ class EditRisks(Protocol):
 
     def edited_methods(self) -> list[str]:
         """The methods whose calls this start has replayed, if other code executed them before."""
+
+    def unsafe_fields(self) -> list[str]:
+        """The fields that were added since the loaded checkpoint, if the cluster version is too old to normalize the records."""
 
     def uncommitted_methods(self) -> list[str]:
         """The methods whose calls a final checkpoint would leave in the log."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, TypeVar
+from zlib import crc32
 
 import msgspec
 
@@ -14,10 +16,12 @@ from stretto.services.chunks import ServiceRefill
 from stretto.services.deep_stack import on_own_stack, present_variables
 from stretto.services.interruption import keep_whole
 from stretto.services.lint import warn_of_instance
+from stretto.services.normalization import Normalizer
 from stretto.services.signatures import Method
 from stretto.services.timers.operations import add_timer_operations
 from stretto.services.undo_log import Container
 from stretto.services.values import decoder
+from stretto.services.values.declared import has_fields
 from stretto.services.versions import code_version, first_version, has, written
 
 keep_whole(__name__)
@@ -77,9 +81,26 @@ class ServiceInstance:
     def signature(self, version: int) -> tuple[str, ...]:
         """See VersionedMachine."""
         methods = [(method.legacy or method).signature() for method in self.methods.values() if has(version, method)]
-        containers = [f"{type(each).__name__} {name}: {written(each.state_type())}" for name, each in self.containers_of(version).items()]
+        containers = [_declaration(name, each) for name, each in self.containers_of(version).items()]
         options = ["option ordered_dicts"] if self.context.copies.ordered_dicts else []
         return tuple(sorted([f"service {self.name}", *options, *methods, *containers]))
+
+    def schema_checksum(self, version: int) -> int:
+        """See SchemaMachine. It covers the signature's lines for containers with records, and is 0 without any."""
+        lines = [_declaration(name, each) for name, each in self.containers_of(version).items() if has_fields(each.state_type())]
+        return crc32(encode(lines)) if lines else 0
+
+    def normalize(self, name: str, *, defaults_only: bool) -> None:
+        """Normalize the values of a container."""
+        self.variables.copy().run(Normalizer(self.containers[name], defaults_only=defaults_only).run)
+
+    def normalization_seconds(self) -> float:
+        """See SchemaMachine."""
+        return sum(normalizer.estimate_seconds() for normalizer in self._normalizers)
+
+    @cached_property
+    def _normalizers(self) -> list[Normalizer]:
+        return [*map(Normalizer, self.containers.values())]
 
     def snapshot(self, version: int) -> bytes:
         """Encode the version, and the contents of its containers by name."""
@@ -121,6 +142,10 @@ class ServiceInstance:
         for name, container in self.containers.items():
             if not has(version, container):
                 container.restore(self._initial[name])
+
+
+def _declaration(name: str, container: Container) -> str:
+    return f"{type(container).__name__} {name}: {written(container.state_type())}"
 
 
 def _take_all(takers: dict[str, Container], givers: dict[str, Container]) -> None:

@@ -16,6 +16,7 @@ from typing import Any, cast, get_args, get_origin
 
 import msgspec
 
+from stretto.core.cluster_version import SCHEMA_VERSION
 from stretto.core.state_machine import encode
 from stretto.services.chunks import ServicePast, ServiceRefill
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
@@ -181,6 +182,8 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
             continue
         if target is not None:
             new.variables.copy().run(_convert, source, target, f"{new.name}.{name}")
+            if new.context.cluster_version >= SCHEMA_VERSION:  # else a replica that loads these values would convert their defaults
+                new.normalize(name, defaults_only=True)
         if _is_plain_map(source):
             copies[name] = partial(_copy_unmoved, old, name)
     undo.callback(_undo_journal, new.context.journal)

@@ -107,6 +107,7 @@ class ServiceMachine:
         self._signatures: dict[int, tuple[str, ...]] = {}
         self.timer_schedule = ServiceSchedule() if any(instance.timer_methods for instance in self._instances) else None
         """See `stretto.core.timers.schedule_of`."""
+        self._schemas: dict[int, int] = {}
         self._bind(self._instances[0])
         self.version = 1
         self.set_cluster_version(CLUSTER_VERSION)
@@ -458,6 +459,23 @@ class ServiceMachine:
         if version not in self._signatures:
             self._signatures[version] = self._instances[self._index_of(version)].signature(version)
         return self._signatures[version]
+
+    # Edited types; see SchemaMachine
+
+    def schema_checksum(self, version: int) -> int:
+        """See SchemaMachine."""
+        if version not in self._schemas:
+            self._schemas[version] = self._instances[self._index_of(version)].schema_checksum(version)
+        return self._schemas[version]
+
+    def normalize(self, *, defaults_only: bool = False) -> None:
+        """See SchemaMachine."""
+        for name in self._instance.containers_of(self.version):
+            self._instance.normalize(name, defaults_only=defaults_only)
+
+    def normalization_seconds(self) -> float:
+        """See SchemaMachine."""
+        return self._instance.normalization_seconds()
 
 
 def newest(service_class: type[Service], time_ns: int = 0) -> ServiceMachine:

@@ -1,4 +1,4 @@
-"""The time that a replica spends on activating a version with `previous`. Calls wait for that long, plus one view change."""
+"""The time that a replica spends on activating a version, or on normalizing its records. Calls wait that long, plus one view change."""
 
 from __future__ import annotations
 
@@ -58,8 +58,19 @@ def _activation_s(old: Any, new: Any, snapshot: bytes) -> float:
         gc.set_threshold(*thresholds)
 
 
+def _normalization_s(record: Any, snapshot: bytes) -> dict[str, float]:
+    """The first pass adds the new field. The second finds nothing to change, as a rise of the cluster version usually does."""
+    machine, figures = ServiceMachine(_service(record)), {}
+    machine.restore(snapshot)
+    for name in ("edited class", "cluster version"):
+        start_s = process_time()
+        machine.normalize()
+        figures[name] = process_time() - start_s
+    return figures
+
+
 def measure() -> dict[str, dict[str, float]]:
-    """The CPU seconds for a map of `RECORDS` records, by their kind and by what the new version does to their class."""
+    """The CPU seconds for a map of `RECORDS` records, by their kind and by what changes."""
     kinds: dict[str, Callable[[list[Any]], Any]] = {
         "frozen struct": lambda fields: msgspec.defstruct("Account", fields, frozen=True),
         "dataclass": lambda fields: make_dataclass("Account", fields),
@@ -72,4 +83,5 @@ def measure() -> dict[str, dict[str, float]]:
         old = define(_FIELDS)
         changes = {"new field": define([*_FIELDS, ("note", str, "")]), "copied class": define(_FIELDS), "shared class": old}
         figures[name] = {change: _activation_s(old, new, snapshot) for change, new in changes.items()}
+        figures[name] |= _normalization_s(define([*_FIELDS, ("discount", float, 0)]), snapshot)  # every kind must convert this default
     return figures

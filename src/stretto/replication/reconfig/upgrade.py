@@ -10,7 +10,8 @@ stops if f+1 others contradict it. A replica announces a new version only while 
 for the upgrade.
 
 A new or restored cluster serves no call before that entry: its views stay behind the configuration
-barrier. If a member stays silent, a majority decides without it.
+barrier. If a member stays silent, a majority decides without it. The same barrier holds calls back
+after an edit of the stored types; see `stretto.replication.rsm.schema`.
 
 The cluster version (`stretto.core.cluster_version`) changes by the same kind of entry, but only at
 an operator's request, since earlier releases cannot go on after it. A new cluster's first entry
@@ -24,17 +25,18 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.cluster_version import CLUSTER_VERSION, unsupported
+from stretto.core.cluster_version import CLUSTER_VERSION, SCHEMA_VERSION, unsupported
 from stretto.core.incarnations import initial_cluster_version
 from stretto.core.memory import UNLIMITED
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
-from stretto.core.state_machine import FAILURE, UpgradeEstimator, VersionedMachine
+from stretto.core.state_machine import FAILURE, SchemaMachine, UpgradeEstimator, VersionedMachine
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.group import Status
 from stretto.replication.messages import CodeVersion, Configuration, GetNonce, NonceReply, Upgrade, UpgradeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.effects import CommitBatch
+from stretto.replication.rsm.schema import is_edited, with_schema
 
 INTERVAL_NS = 1_000_000_000
 """The time between two CodeVersion messages of a replica, in nanoseconds."""
@@ -72,6 +74,13 @@ class Versions(Part):
         self.timers = {"versions": self.on_timer}
 
     def awaits_configuration(self) -> bool:
+        """Whether no call may be served before the next configuration."""
+        return self._is_edited() or self._awaits_first()
+
+    def _is_edited(self) -> bool:
+        return is_edited(self.state.configuration, self.state.machine)
+
+    def _awaits_first(self) -> bool:
         """Whether the log has nothing but a backup, if that, and all members that have spoken want another configuration."""
         log = self.state.log
         if self._machine is None or self.group.epoch or not log.last == log.start <= 1:
@@ -168,23 +177,33 @@ class Versions(Part):
         if not group.is_leader or group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
             return
         ready = self.group.current_voters(self.spoken)
+        if self._is_edited():
+            self._propose_schema(ready)
+            return
         if len(ready) < (group.quorums.majority if self._has_waited_in_vain() else group.n):
             return
         wanted = self._wanted([self.reported[member] for member in ready])
         if wanted.version > state.configuration.version and not self._stamp_upgrade():
             self.port.set_timer("versions", self.shared.config.timeouts.ns("retransmit"))
         elif wanted != state.configuration:
-            self.shared.want_view("configuration", configuration=wanted)
+            self._propose(wanted)
         elif group.status is Status.SEALED:
             self.shared.want_view("no other configuration")
 
+    def _propose(self, configuration: Configuration) -> None:
+        self.shared.want_view("configuration", configuration=with_schema(configuration, self.state.machine))
+
+    def _propose_schema(self, ready: Sequence[int]) -> None:
+        """Propose our schema once a majority has our code. A replica that alone was edited must not change the others' state."""
+        assert self._machine is not None
+        present = self.state.configuration
+        signature = self._machine.signature(present.version)
+        if sum(self.reported[member].signature == signature for member in ready) >= self.group.quorums.majority:
+            self._propose(present)
+
     def _has_waited_in_vain(self) -> bool:
         """Whether the first configuration is overdue."""
-        return (
-            self._entered_ns is not None
-            and self.port.now_ns - self._entered_ns >= _SILENT_MEMBER_TIMEOUT_NS
-            and self.awaits_configuration()
-        )
+        return self._entered_ns is not None and self.port.now_ns - self._entered_ns >= _SILENT_MEMBER_TIMEOUT_NS and self._awaits_first()
 
     def _stamp_upgrade(self) -> bool:
         """Note the time for an upgrade, since the last entry may be days old. False if the time is not known yet."""
@@ -229,7 +248,7 @@ class Versions(Part):
             if not reason:
                 if not self._stamp_upgrade():
                     return  # the operator's node asks again
-                self.shared.want_view("configuration", configuration=msgspec.structs.replace(present, version=version))
+                self._propose(msgspec.structs.replace(present, version=version))
         self.port.send(source, UpgradeReply(message.nonce, version, reason))
 
     def raise_cluster_version(self, cluster_version: int, members: Sequence[int]) -> str:
@@ -241,7 +260,7 @@ class Versions(Part):
             return reason
         if outdated := [member for member in members if self.reported[member].known.cluster_version < cluster_version]:
             return f"replicas {outdated} do not support cluster version {cluster_version}; upgrade Stretto there"
-        self.shared.want_view("configuration", configuration=msgspec.structs.replace(present, cluster_version=cluster_version))
+        self._propose(msgspec.structs.replace(present, cluster_version=cluster_version))
         return ""
 
     def _why_undecided(self, members: Sequence[int]) -> str:
@@ -278,6 +297,8 @@ class Versions(Part):
             self.port.stop(f"version {batch.newer_version} of the service is active, and this replica's code is of version {code_version}")
         for result in batch.configured:
             self._report(result)
+        if batch.configured and self.group.status is Status.SEALED and self._is_edited():
+            self._hasten()
 
     def _report(self, result: bytes) -> None:
         configuration, attempted = self.state.configuration, self.state.attempted
@@ -296,6 +317,12 @@ class Versions(Part):
         """The active configuration."""
         return {name: getattr(self.state.configuration, name) for name in ("version", "cluster_version", *_SETTINGS)}
 
+    def _cluster_upgrade_pause_s(self) -> float:
+        machine = self.state.machine
+        if self.state.configuration.cluster_version >= SCHEMA_VERSION or not isinstance(machine, SchemaMachine):
+            return 0.0
+        return round(float(machine.normalization_seconds()), 1)
+
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `code_versions`: by member, the newest version that its code knows."""
         if self._machine is None:
@@ -305,6 +332,7 @@ class Versions(Part):
             "max_cluster_version": CLUSTER_VERSION,
             "is_new": self._is_new(),
             "upgrade_missing_bytes": self._missing_bytes,
+            "cluster_upgrade_pause_s": self._cluster_upgrade_pause_s(),
             "attempted_version": self.state.attempted,
             "code_versions": {str(member): said.known.version for member, said in sorted(self.reported.items())},
         }

@@ -26,6 +26,7 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.quorums import reached_by
 from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.rsm.checkpoint import Checkpoint
+from stretto.replication.rsm.schema import is_edited
 
 Value = TypeVar("Value", bound=Hashable)
 
@@ -270,6 +271,8 @@ class OutcomeComparison(Part):
 
     def announce_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
         """A checkpoint has been read: send the others its digest, and compare it with theirs."""
+        if is_edited(checkpoint.head.configuration, self.state.machine):
+            return  # sound replicas may differ until they have normalized their values
         message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
         self.group.send_to_peers(message)
         self._keep(self.group.index, message)

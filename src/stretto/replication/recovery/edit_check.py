@@ -6,6 +6,7 @@ are harmless, and a cluster must return from a power failure by itself.
 
 from __future__ import annotations
 
+from stretto.core.cluster_version import SCHEMA_VERSION
 from stretto.core.node import Address, Message
 from stretto.core.state_machine import name_in
 from stretto.replication.messages import Request, StoredChunk
@@ -28,6 +29,9 @@ class EditCheck(Part):
 
     def edited_methods(self) -> list[str]:
         return [] if self._stored in ("", self.fingerprint) else sorted(self._replayed)
+
+    def unsafe_fields(self) -> list[str]:
+        return list(self.state.added_fields) if self.state.configuration.cluster_version < SCHEMA_VERSION else []
 
     def uncommitted_methods(self) -> list[str]:
         return sorted({name for request in self.state.log.entries(self.state.committed + 1) for name in self._methods_in(request)})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from stretto.core.cluster_version import SCHEMA_VERSION
 from stretto.core.node import Message
 from stretto.core.user_code import LossyEdit, UserCode
 from stretto.replication.messages import StoredChunk
@@ -16,14 +17,23 @@ class LayoutCheck:
     def __init__(self, code: UserCode) -> None:
         self._code = code
         self._check: Callable[[bytes], None] | None = None
+        self._factory_check: Callable[[bytes], None] | None = None
         self._assembly = Assembly()
+        self.added_fields: list[str] = []
+        """The fields that the writer of the last checkpoint did not have."""
 
     def add(self, chunk: StoredChunk) -> None:
         """Raises LossyEdit, or another msgspec.DecodeError if the chunk is malformed."""
         if not chunk.place:
             self._check, self._assembly = self._code.loss_check(chunk.layout), Assembly()
-        if self._check is not None and (segment := self._assembly.add(chunk.data, chunk.following)) and segment.machine:
-            self._check(segment.machine)
+            self.added_fields = self._code.added_fields(chunk.layout)
+            self._factory_check = self._code.factory_check(chunk.layout) if self.added_fields else None
+        if (self._check or self._factory_check) and (segment := self._assembly.add(chunk.data, chunk.following)):
+            if segment.head is not None and segment.head.configuration.cluster_version < SCHEMA_VERSION:
+                self._factory_check = None  # release 0.4 accepts such an edit
+            for check in (self._check, self._factory_check):
+                if check is not None and segment.machine:
+                    check(segment.machine)
 
 
 def refusing_losses(code: UserCode | None, records: Iterable[Message]) -> Iterator[Message]:

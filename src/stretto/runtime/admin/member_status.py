@@ -165,6 +165,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The active cluster version."""
     max_cluster_version: int = 1
     """The newest cluster version that its release supports."""
+    cluster_upgrade_pause_s: float = 0.0
+    """Roughly how long it would take to normalize its values when the cluster version rises."""
     is_new: bool = False
     """Whether it has yet to commit the entry that sets a new cluster's version."""
     reported_version: int | None = field(name="version", default=None)

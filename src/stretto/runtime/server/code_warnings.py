@@ -9,11 +9,14 @@ from stretto.runtime.server.lifecycle import logger
 
 
 def warn_of_code(node: Node, disk: Disk | None) -> None:
-    """Log the service's clocks. If edited code has replayed calls, keep the old files; so the node must not have been started yet."""
+    """Log clocks and added fields. If edited code has replayed calls, keep the old files; so the node must not have been started yet."""
     if not isinstance(node, EditableReplica) or (code := user_code_of(node.state.machine)) is None:
         return
     for text in code.clock_warnings():
         logger.warning("nondeterministic service", extra={"details": {"reason": text}})
+    if fields := node.edit_check.unsafe_fields():
+        reason = "below cluster version 4, old records may differ between replicas, or fail in queries; run: stretto upgrade --cluster"
+        logger.warning("fields were added", extra={"details": {"fields": fields, "reason": reason}})
     if disk is None or not (methods := node.edit_check.edited_methods()):
         return
     if node.edit_check.was_stopped_cleanly:  # as in each rolling restart under load, whichever method was edited

@@ -7,12 +7,12 @@ a stored format: they may only gain fields at the end, with defaults.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 from uuid import UUID
 
 from msgspec import Struct, inspect
@@ -87,14 +87,23 @@ class Layout(Struct, array_like=True):
     shapes: list[Shape]
 
 
-def layout_of(version: int, containers: Mapping[str, Container]) -> tuple[Layout, dict[Type, ModelUnion]]:
-    """Describe the containers of a version. Also return the unions of models among its types."""
+class CodeLayout(NamedTuple):
+    """A layout of the running code, with the parts of its types that cannot be stored."""
+
+    layout: Layout
+    unions: dict[Type, ModelUnion]
+    factories: dict[tuple[int, Key], Callable[[], Any]]
+    """The default factories, by the index of a record's shape and the key of its field."""
+
+
+def layout_of(version: int, containers: Mapping[str, Container]) -> CodeLayout:
+    """Describe the containers of a version."""
     table = _ShapeTable()
     layouts = {
         name: ContainerLayout(table.add(inspect.type_info(each.state_type())), isinstance(each, List), isinstance(each, SortedSet))
         for name, each in containers.items()
     }
-    return Layout(version, layouts, table.shapes), table.unions
+    return CodeLayout(Layout(version, layouts, table.shapes), table.unions, table.factories)
 
 
 class _ShapeTable:
@@ -103,6 +112,7 @@ class _ShapeTable:
     def __init__(self) -> None:
         self.shapes: list[Shape] = []
         self.unions: dict[Type, ModelUnion] = {}
+        self.factories: dict[tuple[int, Key], Callable[[], Any]] = {}
         self._classes: dict[Any, Type] = {}
 
     def add(self, described: inspect.Type) -> Type:
@@ -136,6 +146,8 @@ class _ShapeTable:
         for position, field in enumerate(() if is_opaque(info.cls) else info.fields, start=len(record.tags)):
             key = position if record.is_positional else field.encode_name
             record.fields[key] = Field(field.name, self.add(field.type), _default_texts(field.default))
+            if callable(field.default_factory):
+                self.factories[self._classes[info.cls][0], key] = field.default_factory
             if isinstance(field.type, inspect.LiteralType) and all(map(_is_key, field.type.values)):
                 record.tags[key] = field.type.values
         return self._classes[info.cls]

@@ -5,14 +5,18 @@ Two layouts show which values are at risk. Only such a value in the data is a lo
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import pairwise, product
 from typing import Any, NamedTuple
 
 import msgspec
 
-from stretto.services.edits.layout import Entries, Items, Key, Layout, Members, Record, Shape, Type
-from stretto.services.values.models import ModelUnion, dec_hook
+from stretto.services.edits.layout import CodeLayout, Entries, Items, Key, Layout, Members, Record, Shape, Type
+from stretto.services.values.encoding import encode_value
+from stretto.services.values.models import dec_hook
+
+_FACTORY_CALLS = 32
+"""How often a default factory is tried: enough for a clock with microseconds to advance."""
 
 _decode_chunk = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
 
@@ -29,10 +33,11 @@ class _Change(NamedTuple):
 
 
 class LossFinder:
-    """Checks the chunks of one state that was stored with the `old` layout, in their order. `unions`: those of the `new` one."""
+    """Checks the chunks of one state that was stored with the `old` layout, in their order."""
 
-    def __init__(self, old: Layout, new: Layout, unions: Mapping[Type, ModelUnion]) -> None:
-        self._old, self._new, self._unions = old, new, unions
+    def __init__(self, old: Layout, code: CodeLayout) -> None:
+        new = code.layout
+        self._old, self._new, self._unions = old, new, code.unions
         self._changes: dict[tuple[int, int], _Change] = {}
         kept = {name: (before, new.containers[name]) for name, before in old.containers.items() if name in new.containers}
         self._types = {name: (before.type, after.type) for name, (before, after) in kept.items() if self._may_lose(before.type, after.type)}
@@ -54,18 +59,34 @@ class LossFinder:
 
     def _change(self, old: int, new: int) -> _Change:
         if (old, new) not in self._changes:
-            self._changes[old, new] = _compare(self._old.shapes[old], self._new.shapes[new])
+            self._changes[old, new] = self._compare(old, new)
         return self._changes[old, new]
 
+    def _compare(self, old: int, new: int) -> _Change:
+        return _compare(self._old.shapes[old], self._new.shapes[new])
+
     def _may_lose(self, old: Type, new: Type) -> bool:
+        changes = (self._change(*pair) for pair in self._pairs(old, new))
+        return any(change.if_present or change.if_absent for change in changes)
+
+    def _pairs(self, old: Type, new: Type) -> Iterator[tuple[int, int]]:
+        """Yield each shape within the old type with each that stands in its place in the new one."""
         waiting, seen = set(product(old, new)), set()
         while waiting:
             seen.add(pair := waiting.pop())
-            change = self._change(*pair)
-            if change.if_present or change.if_absent:
-                return True
-            waiting |= {inner for types in change.parts.values() for inner in product(*types)} - seen
-        return False
+            yield pair
+            waiting |= {inner for types in self._change(*pair).parts.values() for inner in product(*types)} - seen
+
+    def added_fields(self) -> list[str]:
+        """The fields, as `Class.field`, that a record has gained. In a union, only its namesake counts as the same record."""
+        old, new, added = self._old, self._new, set[str]()
+        old_names = {shape.name for shape in old.shapes if isinstance(shape, Record)}
+        for name in old.containers.keys() & new.containers.keys():
+            for old_index, new_index in self._pairs(old.containers[name].type, new.containers[name].type):
+                before, after = old.shapes[old_index], new.shapes[new_index]
+                if isinstance(before, Record) and isinstance(after, Record) and (before.name == after.name or after.name not in old_names):
+                    added |= {f"{after.name}.{field.name}" for key, field in after.fields.items() if key not in before.fields}
+        return sorted(added)
 
     def _loss_in(self, value: Any, old: Type, new: Type) -> str | None:
         """If several members of a union fit the value, a loss is certain only if each of them has one."""
@@ -87,6 +108,31 @@ class LossFinder:
             for part in _values_at(value, key, self._old.shapes[old]) if all(types) else ():
                 if loss := self._loss_in(part, *types):
                     yield loss
+
+
+class VaryingDefaultFinder(LossFinder):
+    """Finds stored records that lack a new field whose default factory, such as `uuid4`, gives another value each time."""
+
+    def __init__(self, old: Layout, code: CodeLayout) -> None:
+        self._factories = code.factories
+        super().__init__(old, code)
+
+    def _compare(self, old: int, new: int) -> _Change:
+        change = _Change({}, {}, super()._compare(old, new).parts)
+        before, after = self._old.shapes[old], self._new.shapes[new]
+        if isinstance(before, Record) and isinstance(after, Record):
+            for key, field in after.fields.items():
+                if key not in before.fields and (new, key) in self._factories and _varies(self._factories[new, key]):
+                    change.if_absent[key] = f"stored records lack the field {after.name}.{field.name}"
+        return change
+
+
+def _varies(factory: Callable[[], Any]) -> bool:
+    """Whether a factory is seen to vary. A doubt must not keep a cluster down, so `date.today` passes."""
+    try:
+        return len({encode_value(factory()) for _ in range(_FACTORY_CALLS)}) > 1
+    except Exception:  # the containers' decoders report it
+        return False
 
 
 def _compare(old: Shape, new: Shape) -> _Change:

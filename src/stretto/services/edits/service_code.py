@@ -13,7 +13,7 @@ from stretto.core.timers import CALL_PREFIX
 from stretto.core.user_code import LossyEdit, UserCode
 from stretto.services.edits.clock_scan import clock_warnings
 from stretto.services.edits.layout import Layout, layout_of
-from stretto.services.edits.losses import LossFinder
+from stretto.services.edits.losses import LossFinder, VaryingDefaultFinder
 from stretto.services.edits.project import Project
 from stretto.services.instance import ServiceInstance
 from stretto.services.undo_log import Container
@@ -51,29 +51,50 @@ class ServiceCode(UserCode):
 
     def layout(self, version: int) -> bytes:
         if version not in self._layouts:
-            self._layouts[version] = msgspec.msgpack.encode(layout_of(version, self._containers_of(version))[0])
+            self._layouts[version] = msgspec.msgpack.encode(layout_of(version, self._containers_of(version)).layout)
         return self._layouts[version]
 
     def _containers_of(self, version: int) -> dict[str, Container]:
         return next((each.containers_of(version) for each in self._instances if version in each.versions), {})
 
+    def added_fields(self, layout: bytes) -> list[str]:
+        finder = self._finder(LossFinder, layout)
+        try:
+            return [] if finder is None else finder.added_fields()
+        except IndexError:  # a malformed layout
+            return []
+
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        return self._check_with(
+            self._finder(LossFinder, layout),
+            "would lose data: {}. The data is intact. To keep it, undo the edit, or convert the data in a new `version` with `previous`."
+            " To accept the loss",
+        )
+
+    def factory_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        return self._check_with(
+            self._finder(VaryingDefaultFinder, layout),
+            "would make replicas differ: {}, whose default_factory gives another value each time. The data is intact. Give the field a"
+            " constant default, and set other values in an operation. If this is the only replica",
+        )
+
+    def _finder(self, kind: type[LossFinder], layout: bytes) -> LossFinder | None:
+        """None if the layout is that of this code."""
         try:
             stored = _decode_layout(layout)
-            if self.accepts_loss or layout == self.layout(stored.version):
+            if layout == self.layout(stored.version):
                 return None
-            finder = LossFinder(stored, *layout_of(stored.version, self._containers_of(stored.version)))
+            return kind(stored, layout_of(stored.version, self._containers_of(stored.version)))
         except (msgspec.DecodeError, UnicodeDecodeError, IndexError, RecursionError):  # a missing or malformed layout proves no loss
             return None
-        return partial(self._check, finder) if finder.is_needed else None
 
-    def _check(self, finder: LossFinder, chunk: bytes) -> None:
+    def _check_with(self, finder: LossFinder | None, template: str) -> Callable[[bytes], None] | None:
+        return None if self.accepts_loss or finder is None or not finder.is_needed else partial(self._check, finder, template)
+
+    def _check(self, finder: LossFinder, template: str, chunk: bytes) -> None:
         try:
             loss = finder.find(chunk)
         except (msgspec.DecodeError, UnicodeDecodeError, IndexError, TypeError, RecursionError):  # the containers' decoders judge it
             return
         if loss is not None:
-            raise LossyEdit(
-                f"an edit of {self._class.__name__} would lose data: {loss}. The data is intact. To keep it, undo the edit, or convert the"
-                f" data in a new `version` with `previous`. To accept the loss, start once with {ACCEPT_EDIT}={self.fingerprint}"
-            )
+            raise LossyEdit(f"an edit of {self._class.__name__} {template.format(loss)}, start once with {ACCEPT_EDIT}={self.fingerprint}")

@@ -1,0 +1,165 @@
+"""Gives stored values one form, whether they were loaded after an edit or written by a call; see `stretto.replication.rsm.schema`.
+
+Decoding an old value as an edited type leaves two kinds of difference:
+
+- A default appears as it is written, such as 0 for a float, where a call stores 0.0. Decoding it once more converts it.
+- A record with a `__dict__` is encoded from that. A plain default stays on the class and is missing there, and the other fields have the
+  stored order. *Filling* rebuilds the `__dict__`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from enum import Enum
+from functools import partial
+from types import NoneType
+from typing import Any, get_origin
+
+from msgspec import NODEFAULT, inspect
+
+from stretto.core.state_machine import encode
+from stretto.services.containers import Cell, List, Map
+from stretto.services.deep_stack import on_own_stack
+from stretto.services.sharded_dict import PartedDict
+from stretto.services.sizes import memory_of
+from stretto.services.undo_log import Container
+from stretto.services.values.declared import ValueType, parts_of
+from stretto.services.values.evolution import list_converter
+from stretto.services.values.models import is_model
+from stretto.services.values.mutable import MutableType
+
+_SECONDS_PER_BYTE = 1e-8
+"""The time to normalize small records, per byte of their memory; see `stretto bench --values`."""
+
+_CLASSES: dict[type[inspect.Type], type] = {
+    inspect.NoneType: NoneType,
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.FloatType: float,
+    inspect.StrType: str,
+    inspect.BytesType: bytes,
+    inspect.ListType: list,
+    inspect.VarTupleType: tuple,
+    inspect.DictType: dict,
+}
+
+
+class Normalizer:
+    """Normalizes the values of one container. With `defaults_only`, it fills no record."""
+
+    def __init__(self, container: Container, *, defaults_only: bool = False) -> None:
+        self._container = container
+        has_values = isinstance(container, Map | List | Cell)
+        records = _records_in(inspect.type_info(container.state_type())) if has_values else []
+        self._names = {
+            _class_of(record): [field.name for field in record.fields] for record in records if not defaults_only and _needs_filling(record)
+        }
+        self._nested = {
+            _class_of(record): [field.name for field in record.fields if any(map(_needs_filling, _records_in(field.type)))]
+            for record in records
+        }
+        self._is_needed = bool(self._names) or not all(_has_exact_default(field) for record in records for field in record.fields)
+
+    def estimate_seconds(self) -> float:
+        """Roughly how long `run` takes."""
+        return memory_of(self._container) * _SECONDS_PER_BYTE if self._is_needed else 0
+
+    def run(self) -> None:
+        """Replace the values in place, so that no second copy takes memory. This leaves no undo data."""
+        container = self._container
+        if not self._is_needed:
+            return
+        if isinstance(container, Map):
+            normalized, items = self._function_for(container._value_type), container._items
+            for part in items.parts() if isinstance(items, PartedDict) else [items]:
+                for key, value in part.items():
+                    part[key] = normalized(value)
+        elif isinstance(container, List):
+            normalized = self._function_for(container._type)
+            for index, value in enumerate(container._items):
+                container._items[index] = normalized(value)
+        elif isinstance(container, Cell):
+            container._value = self._function_for(container._type)(container._value)
+
+    def _function_for(self, value_type: ValueType) -> Callable[[Any], Any]:
+        convert = self._converter(value_type)
+
+        def normalized(stored: Any) -> Any:
+            try:
+                try:
+                    return convert(stored)
+                except RecursionError:
+                    return on_own_stack(convert, stored)
+            except MemoryError:
+                raise
+            except Exception:  # a default of the wrong type, or a `__post_init__` that raises, must not stop every replica
+                return stored
+
+        return normalized
+
+    def _converter(self, value_type: ValueType) -> Callable[[Any], Any]:
+        decode, fill = value_type.decode, self._fill
+        if not isinstance(value_type, MutableType):
+            return lambda stored: decode(encode(stored))
+        encoded = value_type.restored
+        if not self._names:
+            decode_list = list_converter(value_type.declared, value_type.declared)  # it avoids building a model
+            return lambda stored: encoded(decode_list(encode([stored]))[0])
+
+        def convert(stored: Any) -> Any:
+            value = decode(stored)
+            return encoded(decode(encoded(value)) if fill(value) else value)
+
+        return convert
+
+    def _fill(self, value: Any) -> bool:
+        """Fill the records in a decoded value. Returns whether any has changed."""
+        kind, has_changed = type(value), False
+        names = self._names.get(kind)
+        if names is not None and [*(held := value.__dict__)] != names:
+            has_changed = True
+            for name in names:
+                held[name] = held.pop(name) if name in held else getattr(value, name)
+        if kind in self._nested:
+            for name in self._nested[kind]:
+                has_changed |= self._fill(getattr(value, name))
+        elif isinstance(value, dict | list | tuple):
+            for item in value.values() if isinstance(value, dict) else value:
+                has_changed |= self._fill(item)
+        return has_changed
+
+
+def _records_in(info: inspect.Type) -> list[Any]:
+    return [part for part in parts_of(info) if hasattr(part, "fields")]
+
+
+def _class_of(record: Any) -> Any:
+    return get_origin(record.cls) or record.cls
+
+
+def _needs_filling(record: Any) -> bool:
+    kind = _class_of(record)
+    if not isinstance(record, inspect.DataclassType) or is_model(kind) or not kind.__dictoffset__:
+        return False
+    return hasattr(kind, "__attrs_attrs__") or any(field.default is not NODEFAULT for field in record.fields)
+
+
+def _has_exact_default(field: inspect.Field) -> bool:
+    """Whether a field has no default, or one that is known to decode as itself. A wrong False only costs time."""
+    factory = field.default_factory
+    if factory is NODEFAULT:
+        return field.default is NODEFAULT or _is_exact(field.default, field.type)
+    if isinstance(factory, partial) and factory.func is deepcopy:  # the default of a model's field
+        return _is_exact(factory.args[0], field.type)
+    return factory is _CLASSES.get(type(field.type))
+
+
+def _is_exact(default: Any, info: inspect.Type) -> bool:
+    if isinstance(info, inspect.Metadata):
+        return _is_exact(default, info.type)
+    if isinstance(info, inspect.UnionType):
+        return any(_is_exact(default, member) for member in info.types)
+    if isinstance(info, inspect.EnumType | inspect.LiteralType):
+        return isinstance(default, Enum | str)
+    return type(default) is _CLASSES.get(type(info)) and not (isinstance(default, list | tuple | dict) and default)
