@@ -65,7 +65,9 @@ class ServiceInstance:
 
     def new_containers(self) -> dict[str, Container]:
         """The containers of another object of this class, as `__init__` makes them."""
-        return ServiceInstance(type(self.service)).containers
+        other = ServiceInstance(type(self.service))
+        other.context.copies.initial.clear()  # it refers back to the containers, and a replica does not collect old cycles
+        return other.containers
 
     def show(self, version: int, *others: int) -> None:
         """Set the service's `version`, and give it the containers of that version and of the `others` as attributes."""
