@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from ast import literal_eval
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +11,7 @@ import click
 import msgspec
 
 from stretto.cli.calling import find_service
+from stretto.cli.literals import meanings
 from stretto.cli.options import TakingDashes, client_service_option, json_option, source_or_gateway_option
 from stretto.cli.output import echo
 from stretto.core.cluster_url import ConfigSource
@@ -77,7 +77,7 @@ def _values(method: Method, types: JsonSignature, texts: Sequence[str]) -> list[
 def _value(name: str, kind: JsonType, text: str) -> Any:
     """The first interpretation of the text that has this type."""
     reason = ""
-    for meaning in _meanings(text):
+    for meaning in meanings(text):
         try:
             value = kind.from_literal(meaning)
             return kind.from_literal(text) if isinstance(value, Decimal) and isinstance(meaning, float) else value  # the float is rounded
@@ -86,14 +86,3 @@ def _value(name: str, kind: JsonType, text: str) -> Any:
         except (msgspec.ValidationError, UnicodeEncodeError) as error:
             reason = reason or str(error)
     raise click.UsageError(f"{name}: invalid value {text!r}: {reason}")
-
-
-def _meanings(text: str) -> Iterator[Any]:
-    """The interpretations of the text: a JSON or Python literal, the text itself, and its bytes."""
-    for read in (json.loads, literal_eval):  # Python reads some escapes of JSON otherwise
-        try:
-            yield read(text)
-        except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
-            continue
-    yield text
-    yield text.encode("utf-8", "surrogateescape")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from shlex import quote
 from typing import Any, TypeVar
 
 import click
 
 from stretto.cli.calling import find_service
+from stretto.cli.literals import shell_word
 from stretto.cli.options import KEY_VALUE_STORE, TakingDashes, client_service_option, json_option, source_or_gateway_option
 from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ConfigSource
@@ -64,6 +66,16 @@ class Store:
         _, connect = find_service(self._source, self._service_name or default, KeyValueStore, "is not a key-value store")
         with connect() as cluster:
             return cluster.call(getattr(KeyValueStore, name), *arguments)
+
+    def list_command(self, prefix: str, start: bytes = b"") -> str:
+        """The `stretto data list` command for all keys with a prefix, from `start` on."""
+        bounds = {"--prefix": self.encode(prefix), "--start": start}
+        options = [f"{option} {shell_word(key)}" for option, key in bounds.items() if key]
+        if isinstance(self._source, str):  # a gateway does not serve that command
+            options.append("--config FILE")
+        elif click.get_current_context().get_parameter_source("source") is click.core.ParameterSource.COMMANDLINE:
+            options.append(f"--config {quote(str(self._source))}")
+        return " ".join(["stretto data list items --limit 0", *options])
 
     def show(self, result: Any, line: str | None) -> None:
         """Print a result, for programs or for people."""
@@ -166,12 +178,21 @@ def incr(store: Store, key: str, amount: int) -> None:
 @click.argument("prefix", default="")
 @click.option("--limit", type=INTEGER, default=100, show_default=True, help="Print at most this many.")
 @_options
-def scan(store: Store, prefix: str, limit: int) -> None:
+def scan(store: Store, prefix: str, limit: int) -> int:
     """Print the keys that begin with PREFIX, in order. Each is followed by a tab and its value."""
-    items = [(store.decode(key), store.decode(value)) for key, value in store.call("scan", store.encode(prefix), limit)]
+    from stretto.apps.kv import MAX_SCAN, BadLimit
+
+    try:
+        found = store.call("scan", store.encode(prefix), limit)
+    except BadLimit as error:
+        echo(f"stretto: {error}; see all with: {store.list_command(prefix)}", err=True)
+        return 1
+    items = [(store.decode(key), store.decode(value)) for key, value in found]
     store.show(items, "\n".join(f"{_field(key)}\t{_field(value)}" for key, value in items) or None)
     if len(items) == limit:
-        echo(f"stretto: there may be more keys than --limit {limit}", err=True)
+        go_on = f"; go on from the last one with: {store.list_command(prefix, found[-1][0])}" if limit == MAX_SCAN else ""
+        echo(f"stretto: there may be more keys than --limit {limit}{go_on}", err=True)
+    return 0
 
 
 def _field(text: str) -> str:

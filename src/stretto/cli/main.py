@@ -35,6 +35,7 @@ _COMMANDS = {
     "log": "Inspect a replica's data on disk, or skip a stuck operation.",
     "call": "Call a method of your service.",
     "kv": "Read and change a replicated key-value store.",
+    "data": "Look at the data of a running service.",
     "gateway": "Serve a service over HTTP.",
     "redis": "Let Redis clients use a cluster.",
 }

@@ -1,0 +1,209 @@
+"""`stretto data`: look at the containers of a running service."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from time import monotonic
+from typing import Any
+
+import click
+import msgspec
+from msgspec.msgpack import decode
+from msgspec.structs import asdict, replace
+
+from stretto.cli.literals import encodable, key_argument, shell_word
+from stretto.cli.options import TakingDashes, json_option, source_option
+from stretto.cli.output import Progress, echo, print_rows, print_table, progress_line
+from stretto.core.cluster_url import ConfigSource
+from stretto.core.data_reads import Containers, GetItem, Item, ListContainers, ListItems, Page
+from stretto.core.errors import StrettoError
+from stretto.services.values.json import to_json
+
+_DEFAULT_ROWS = 20
+_MAX_TABLE_ROWS = 1_000
+"""A longer list is printed as several tables, since a table must be complete before its first line."""
+_MAX_TABLE_VALUE_BYTES = 65_536
+_MAX_CELL_CHARACTERS = 200
+_PROGRESS_INTERVAL_S = 0.5
+
+
+@click.group()
+def command() -> None:
+    """Look at the containers of a running service, without its code. With keys, this needs an admin's key.
+
+    A KEY is written like an argument of `stretto call`: 7, ada, '["ada", 7]', "b'\\xff'" or 2027-01-03T12:00:00Z. The keys of a List
+    are its indexes. You see the leader's present state, including calls that are not committed yet.
+    """
+
+
+@command.command("list")
+@click.argument("container", required=False)
+@click.option("--prefix", metavar="KEY", help="Only keys that begin with this text, or tuples that begin with these parts.")
+@click.option("--start", metavar="KEY", help="Only this key and greater ones.")
+@click.option("--stop", metavar="KEY", help="Only keys below this one.")
+@click.option("--reverse", is_flag=True, help="Begin with the greatest key.")
+@click.option("--limit", type=click.IntRange(0), help=f"Print at most this many; 0 for all.  [default: {_DEFAULT_ROWS}; all with --json]")
+@source_option
+@json_option
+def list_(source: ConfigSource, container: str | None, reverse: bool, limit: int | None, as_json: bool, **bounds: str | None) -> None:
+    """List the containers, or the items of CONTAINER.
+
+    A table shortens long values; --json prints each item whole, as `get` does. A Map of more than 1,000 keys is listed without order,
+    and is searched whole for a prefix or a range.
+
+    Calls go on meanwhile, so a list is no snapshot. A key that exists throughout appears once, but the items of a List may shift.
+    """
+    from stretto.cli.data_source import open_data
+
+    prefix, start, stop = (key_argument(bounds[name]) for name in ("prefix", "start", "stop"))
+    if container is None and (prefix or start or stop or reverse or limit):
+        raise click.UsageError("--prefix, --start, --stop, --reverse and --limit need a CONTAINER")
+    with open_data(source) as data, _until_pipe_closes():
+        if container is None:
+            print_rows([*map(asdict, data.read(ListContainers(), Containers).summaries)], as_json)
+            return
+        request = ListItems(encodable(container), prefix, start, stop, reverse, None if as_json else _MAX_TABLE_VALUE_BYTES)
+        pages = _LimitedPages(data.pages(request), (0 if as_json else _DEFAULT_ROWS) if limit is None else limit, reverse)
+        with _ListProgress() as progress:
+            if as_json:
+                _print_json(container, pages, progress)
+            else:
+                _print_tables(pages, progress)
+        if pages.hint:
+            echo(f"stretto: there are more; {pages.hint}", err=True)
+
+
+@command.command(cls=TakingDashes)
+@click.argument("container")
+@click.argument("key", required=False)
+@source_option
+@click.option("--json", is_flag=True, hidden=True, expose_value=False)  # or it would be taken for a KEY
+def get(source: ConfigSource, container: str, key: str | None) -> None:
+    """Print one item of CONTAINER as JSON, with bytes in base64. A Cell needs no KEY.
+
+    Exit status 1 if there is no such key, or if its value is larger than max_result_bytes.
+    """
+    from stretto.cli.data_source import open_data
+
+    with open_data(source) as data:
+        page = data.read(GetItem(encodable(container), key_argument(key)), Page)
+    if not page.items:
+        raise StrettoError(f"{container} has no key {key!r}")
+    with _until_pipe_closes(), _ListProgress() as progress:
+        _print_json(container, [page], progress)
+
+
+class _LimitedPages:
+    """Pages with at most `limit` items in all; 0 for no limit."""
+
+    def __init__(self, pages: Iterable[Page], limit: int, reverse: bool) -> None:
+        self._pages = pages
+        self._limit = limit or sys.maxsize
+        self._reverse = reverse
+        self.hint = ""
+        """After the iteration, how to see the items beyond the limit; empty if there are none."""
+
+    def __iter__(self) -> Iterator[Page]:
+        left, last_key = self._limit, b""
+        for page in self._pages:
+            shown, rest = page.items[:left], page.items[left:]
+            yield replace(page, items=shown)
+            if shown:
+                left, last_key = left - len(shown), shown[-1].key
+            if rest:
+                option, key = ("--stop", last_key) if self._reverse else ("--start", rest[0].key)
+                go_on = f"go on with {option} {shell_word(_plain(key))}, or " if page.is_ordered else ""
+                self.hint = f"{go_on}see all with --limit 0"
+                return
+
+
+class _ListProgress(ExitStack):
+    """A progress line for a list that takes a while without printing to the terminal. A pipe gets none: it may lead to a pager."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._is_wanted = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdout.seekable())
+        self._due_s = monotonic() + _PROGRESS_INTERVAL_S
+        self._pages = self._items = 0
+        self._show: Progress | None = None
+
+    def count(self, page: Page) -> None:
+        self._pages += 1
+        self._items += len(page.items)
+        if self._is_wanted and monotonic() >= self._due_s:
+            self._due_s = monotonic() + _PROGRESS_INTERVAL_S
+            stdout = sys.stdout
+            self._show = self._show or self.enter_context(progress_line())
+            sys.stdout = stdout  # rich would divert the list to stderr
+            self._show(f"{self._items:,} items found in {self._pages:,} pages", None)
+
+    def before_output(self) -> None:
+        """Remove the line if the output goes to the terminal too."""
+        if sys.stdout.isatty():
+            self.close()
+            self._show, self._due_s = None, monotonic() + _PROGRESS_INTERVAL_S
+
+
+def _print_json(container: str, pages: Iterable[Page], progress: _ListProgress) -> None:
+    """Print a line for each item. Raises StrettoError afterwards if one lacks its value, so that no export seems complete."""
+    missing = 0
+    for page in pages:
+        progress.count(page)
+        if page.items:
+            progress.before_output()
+            echo("\n".join(to_json({"container": container, **_json_fields(item, page.is_set)}) for item in page.items))
+        missing += sum(item.value is None for item in page.items)
+    if missing:
+        raise StrettoError(f"{missing} of the values exceeded max_result_bytes, so only the size is shown; use stretto backup dump")
+
+
+def _json_fields(item: Item, is_set: bool) -> dict[str, Any]:
+    """The fields of `stretto backup dump`, and a key for the items of a List or a SortedSet too."""
+    key = decode(item.key)
+    fields = {} if key is None else {"key": key}
+    if item.value is None:
+        return {**fields, "value_bytes": item.value_bytes}
+    return {**fields, "value": key if is_set else decode(item.value)}
+
+
+def _print_tables(pages: Iterable[Page], progress: _ListProgress) -> None:
+    rows: list[dict[str, str]] = []
+    for page in pages:
+        progress.count(page)
+        if len(rows) + len(page.items) > _MAX_TABLE_ROWS:
+            progress.before_output()
+            print_table(rows)
+            rows = []
+        rows += [_cells(item, page.is_set) for item in page.items]
+    progress.before_output()
+    print_table(rows)
+
+
+def _cells(item: Item, is_set: bool) -> dict[str, str]:
+    """A row of a table. `repr` escapes all characters that are not printable."""
+    key = _plain(item.key)
+    cells = {} if key is None else {"key": repr(key)}
+    if not is_set:
+        value = f"({item.value_bytes:,} bytes)" if item.value is None else repr(_plain(item.value))
+        cells["value"] = value if len(value) <= _MAX_CELL_CHARACTERS else f"{value[:_MAX_CELL_CHARACTERS]}..."
+    return cells
+
+
+def _plain(encoded: bytes) -> Any:
+    """Decode a key or a value into what a Python literal can hold."""
+    return msgspec.to_builtins(decode(encoded), builtin_types=(bytes,))
+
+
+@contextmanager
+def _until_pipe_closes() -> Iterator[None]:
+    """Leave the block without an error if the reader of the output exits, as `head` does."""
+    try:
+        yield
+    except (BrokenPipeError, SystemExit) as error:  # rich exits when it gets that error
+        if not isinstance(error, BrokenPipeError) and not isinstance(error.__context__, BrokenPipeError):
+            raise
+        with open(os.devnull, "wb") as null:
+            os.dup2(null.fileno(), sys.stdout.fileno())  # Python flushes the rest at exit
