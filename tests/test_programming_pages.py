@@ -62,7 +62,7 @@ class Reader:
             if listener := re.search(r"--listen \S+:(\d+)", command):
                 wait_for(lambda: is_listening(int(listener[1])), f"{command} listens")
             return ""
-        if program == "stretto":
+        if program == "stretto" and ">" not in arguments:
             process = self._start(*arguments)
             output, errors = process.communicate(timeout=120)
         else:
@@ -133,6 +133,12 @@ def test_how_to(reader, name):
     text = page(f"how-to/{name}")
     assert "```console" in text
     reader.follow(text)
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed: apt-get install jq")
+def test_look_at_and_correct_data(reader):
+    reader.follow(page("how-to/data"))
 
 
 def service_of(name, service):
