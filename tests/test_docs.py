@@ -64,7 +64,7 @@ def test_commands_and_options_that_are_named_exist(page):
     text = page.read_text(encoding="utf-8")
     lines = re.findall(r"^ *(?:\$ )?stretto ([^#\n]+)", text, re.MULTILINE) + re.findall(r"`stretto (?!COMMAND|backup 1`)([^`]+)`", text)
     for line in lines:
-        command, words = main.stretto, line.split()
+        command, words = main.stretto, line.partition(" -- ")[0].split()
         while isinstance(command, click.Group) and words and not words[0].startswith("-"):
             command = command.get_command(click.Context(command), words.pop(0))
             assert command is not None, line

@@ -36,6 +36,7 @@ _COMMANDS = {
     "call": "Call a method of your service.",
     "kv": "Read and change a replicated key-value store.",
     "data": "Look at the data of a running service.",
+    "lock": "Run a command while holding a lock.",
     "gateway": "Serve a service over HTTP.",
     "redis": "Let Redis clients use a cluster.",
 }

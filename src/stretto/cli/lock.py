@@ -1,0 +1,101 @@
+"""`stretto lock`: run a command while holding a lock of `Locks`."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from math import isnan
+from typing import TYPE_CHECKING
+
+import click
+
+from stretto.cli.asking import open_cluster
+from stretto.cli.literals import encodable
+from stretto.cli.options import source_or_gateway_option
+from stretto.cli.output import echo
+from stretto.core.cluster_url import ConfigSource
+from stretto.core.errors import ApplicationError, ConfigurationError, NotActive
+from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+
+if TYPE_CHECKING:
+    from stretto.client.cluster import Cluster
+
+LOCK_TAKEN, LOCK_LOST = 75, 69
+"""Exit statuses: EX_TEMPFAIL and EX_UNAVAILABLE of sysexits.h."""
+
+_NO_LOCKS = (
+    "the cluster's service has no Locks; add them with combine(YourService, Locks) (see docs/how-to/change-a-service.md), or create a"
+    " cluster with: stretto cluster init --service stretto.batteries:Locks --durability disk"
+)
+_STATUS_TIMEOUT_S = 0.5
+_RELEASE_0_4 = 3
+"""The `max_cluster_version` of the first release whose replicas report their methods."""
+
+
+@click.command()
+@click.argument("name")
+@click.argument("arguments", nargs=-1, required=True, metavar="-- COMMAND...")
+@click.option("--timeout", type=click.FloatRange(0), metavar="SECONDS", help="Wait at most this long for the lock.  [default: no limit]")
+@click.option(
+    "--ttl",
+    type=click.FloatRange(SHORTEST_SAFE_S, 86_400),
+    default=10,
+    show_default=True,
+    metavar="SECONDS",
+    help="The lease, after which the lock of a dead holder is free. With a longer one, COMMAND survives longer outages.",
+)
+@source_or_gateway_option
+def command(source: ConfigSource | str, name: str, arguments: tuple[str, ...], timeout: float | None, ttl: float) -> int:
+    """Run COMMAND while holding the lock NAME. The cluster's service must include Locks.
+
+    COMMAND gets the standard streams and the signals of this process, and the fencing token in STRETTO_LOCK_TOKEN. If the lease cannot be
+    renewed, its process group gets SIGTERM, and SIGKILL before the lease can end. The group is also killed if this process is, and five
+    seconds after COMMAND has exited.
+
+    The exit status is that of COMMAND, or 128 + N if signal N has ended it. It is 75 if the lock stayed taken, 69 if it was lost, 126 if
+    COMMAND cannot be executed, and 127 if it is not found.
+
+        stretto lock --timeout 0 report -- python report.py
+    """
+    from stretto.batteries.locks import LockLost, NotLocked, hold
+    from stretto.cli.locked_command import run_locked
+
+    if not name or name != encodable(name):
+        raise click.UsageError(f"NAME must be text in UTF-8 that is not empty, not {name!r}")
+    if isnan(ttl) or isnan(timeout or 0):
+        raise click.UsageError("--ttl and --timeout take a number of seconds, not nan")
+    try:
+        with _connect(source) as cluster, hold(cluster, name, ttl, timeout, value=f"pid {os.getpid()} at {socket.gethostname()}") as lock:
+            return run_locked(arguments, lock, reliable_s(ttl))
+    except NotLocked:
+        if timeout or sys.stderr.isatty():  # cron would mail the line from every machine but one
+            echo(f"stretto: the lock {name!r} is taken, so the command has not run", err=True)
+        return LOCK_TAKEN
+    except LockLost as error:
+        echo(f"stretto: {error}", err=True)
+        return LOCK_LOST
+    except ApplicationError as error:
+        if type(error) in (ApplicationError, NotActive):  # the replicas do not know the method
+            raise ConfigurationError(_NO_LOCKS) from None
+        raise
+
+
+def _connect(source: ConfigSource | str) -> Cluster:
+    """Connect without the service's code.
+
+    A service refuses a call that it does not know, but a plain state machine might execute it. So a replica is asked for its methods first.
+    """
+    from stretto.batteries.locks import Locks
+    from stretto.connecting import connect
+    from stretto.runtime.admin.metrics import status_or_silent
+    from stretto.runtime.admin.seeds import load_source
+
+    if isinstance(source, str):
+        return connect(source)
+    config = load_source(source)
+    statuses = (status_or_silent(config, index, _STATUS_TIMEOUT_S) for index in range(config.n))
+    status = next((status for status in statuses if status.in_service), None)
+    if status is not None and status.max_cluster_version >= _RELEASE_0_4 and not status.methods:
+        raise ConfigurationError(_NO_LOCKS)
+    return open_cluster(config, Locks)
