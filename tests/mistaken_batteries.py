@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 import stretto
 from stretto.batteries import Counters, Job, Locks, Queues, RateLimits, Records
 from stretto.batteries.locks import MAX_PERMITS, Lease
+from stretto.lab.torture.timers import Entry, Reminders
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -56,4 +57,14 @@ class GenerousLimits(RateLimits):
         return super().take_tokens(bucket, size, 1, count)
 
 
-Mistaken = stretto.combine(HastyLocks, ForgetfulQueues, Counters, OverwrittenRecords, GenerousLimits)
+class HastyReminders(Reminders):
+    """A timer fires after half of its delay."""
+
+    @in_place_of(Reminders.set_reminder)
+    def set_reminder(self, key: int, delay_ns: int, every_ns: int) -> Entry:
+        entry = super().set_reminder(key, delay_ns, every_ns)
+        self.reminders[key] = stretto.Timer(at_ns=self.now_ns + delay_ns // 2)
+        return entry
+
+
+Mistaken = stretto.combine(HastyLocks, ForgetfulQueues, Counters, OverwrittenRecords, GenerousLimits, HastyReminders)

@@ -284,13 +284,14 @@ def test_groups_have_their_own_faults(capsys: pytest.CaptureFixture[str]) -> Non
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))
 def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], temp_root: Path, durability: str) -> None:
-    methods = ("acquire_lock", "renew_lock", "release_lock", "finish_job", "add_to_counter")
+    methods = ("acquire_lock", "renew_lock", "release_lock", "finish_job", "add_to_counter", "set_reminder")
 
     def enough(report: dict[str, Any]) -> bool:
         return bool(report["faults"]) and all(report["calls"].get(method, 0) > 10 for method in methods)
 
     report = tortured(capsys, enough, 5, "--batteries", "--seed", "3", "--durability", durability)
     assert (report["wrong"], report["died"]) == ([], {})
+    assert report["timers_fired"] > 0
     assert len(Path("kept/history.jsonl").read_text().splitlines()) == sum(report["calls"].values()) + report["unanswered"]
     check_nothing_is_left(temp_root)
 
