@@ -15,6 +15,7 @@ from threading import Event, RLock, Thread
 from stretto.client.embedded.broker import Broker
 from stretto.core.config import Limits
 from stretto.core.errors import ClusterClosed, RequestTooLarge
+from stretto.core.monitored_service import log_lines
 from stretto.core.results import too_large
 from stretto.core.timers import SWEEP_INTERVAL_NS, DueTimer
 from stretto.replication.messages import StaleReply
@@ -121,6 +122,8 @@ class EmbeddedReplica:
             if len(result) > self._limits.max_result_bytes:
                 self._machine.undo(undo)
                 return too_large(len(result), self._limits.max_result_bytes)
+            for line in log_lines(self._machine, self._machine.events):
+                logger.warning(line)
             self.broker.publish(self._machine.events)
             if self._determinism is not None and (difference := self._determinism.check(operation, now_ns, entropy, result)):
                 raise AssertionError(f"{difference}. If a mock causes this, connect to EmbeddedCluster(..., check_determinism=False)")
