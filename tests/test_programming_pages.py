@@ -128,7 +128,7 @@ def test_tutorial_and_the_pages_that_continue_it(reader):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", ["handle-errors", "locks", "queues"])
+@pytest.mark.parametrize("name", ["handle-errors", "locks", "queues", "timers"])
 def test_how_to(reader, name):
     text = page(f"how-to/{name}")
     assert "```console" in text
@@ -156,15 +156,15 @@ def test_request_ids_are_deleted_after_a_day():
     assert (stock.reserve("b", 1), stock.reserve("a", 1)) == (3, 1)
 
 
-def test_recurring_job_is_queued_once_however_often_it_is_scheduled():
-    schedules = service_of("queues", "Schedules")
-    for pause_s in (60, 600):
-        for _ in range(3):
-            schedules.schedule("report", 60_000)
-        assert isinstance(schedules.take_job("report", 1_000), int)
-        schedules.advance(pause_s)
-        assert schedules.finish_job(schedules.take_job("report", 1_000).number, 1)
-        assert isinstance(schedules.take_job("report", 1_000), int)
+def test_recurring_job_is_queued_at_each_full_period_and_does_not_pile_up():
+    reports = service_of("timers", "Reports")
+    for _ in range(3):
+        reports.schedule("report", 60)
+        reports.advance(19)
+    assert reports.count_jobs("report") == 0
+    for pause_s in (2, 600):
+        reports.advance(pause_s)
+        assert reports.count_jobs("report") == 1
 
 
 @pytest.mark.thorough

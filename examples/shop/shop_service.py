@@ -6,11 +6,14 @@ from uuid import UUID
 
 from pydantic import BaseModel, Field
 
-from stretto import ApplicationError, Map, operation, query
+from stretto import ApplicationError, Map, Timers, operation, query
 from stretto.batteries import Locks, Queues
 
 SHIPPING = "shipping"
 """The queue of orders to ship. A job's value is the order's ID."""
+
+RETENTION_S = 90 * 86_400
+"""How long an order, with its customer's name, is kept after shipping."""
 
 
 class Product(BaseModel):
@@ -58,6 +61,7 @@ class Shop(Locks, Queues):
         Queues.__init__(self)
         self.products = Map[str, Product]()
         self.orders = Map[UUID, Order]()
+        self.deletions = Timers[UUID](self._delete_order)
 
     @operation
     def put_product(self, sku: str, product: Product) -> None:
@@ -102,4 +106,8 @@ class Shop(Locks, Queues):
         order = self.order(order_id)
         if order.status is Status.PLACED:
             order.status = Status.SHIPPED
+            self.deletions.start(order_id, RETENTION_S)
             self.publish("shipped", str(order_id))
+
+    def _delete_order(self, order_id: UUID) -> None:
+        del self.orders[order_id]

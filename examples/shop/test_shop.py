@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import pytest
 from fastapi.testclient import TestClient
-from shop_service import Shop
+from shop_service import RETENTION_S, Shop
 from shop_web import create_app
 from shop_worker import ship_next
 
@@ -44,6 +44,15 @@ def test_order_is_shipped(web, worker):
     ship_next(worker, label.append)
     assert label == ["To Ada:", "  2 x tea", "  1 x pot"]
     assert web.get(ORDER).json()["status"] == "shipped"
+
+
+def test_shipped_order_is_deleted_later(embedded, web, worker):
+    web.put(ORDER, json=cart(tea=1))
+    ship_next(worker, print)
+    embedded.advance(RETENTION_S - 3_600)
+    assert web.get(ORDER).status_code == 200
+    embedded.advance(3_600)
+    assert web.get(ORDER).status_code == 404
 
 
 def test_repeated_order_counts_once(web):
