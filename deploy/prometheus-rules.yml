@@ -171,6 +171,30 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the service has a mutable attribute whose changes a restart loses; stretto status names it."
+      - alert: StrettoTimersFailing
+        expr: max by (job) (stretto_warning{kind="timers_failing"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the method of a timer fails; stretto status names the timer."
+      - alert: StrettoTimersLate
+        expr: max by (job) (stretto_warning{kind="timers_late"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: timers fire late; set fewer, or make their methods cheaper."
+      - alert: StrettoTimersStopped
+        expr: max by (job) (stretto_warning{kind="timers_stopped"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: timers are held or disabled, and do not fire; stretto status says how to resume them."
+      - alert: StrettoDeadJobs
+        expr: max by (job) (stretto_warning{kind="dead_jobs"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: jobs have failed ten times, and wait in dead queues; the replicas' logs name them."
       - alert: StrettoDifferentHashSeeds
         expr: max by (job) (stretto_warning{kind="different_hash_seeds"}) > 0
         for: 5m

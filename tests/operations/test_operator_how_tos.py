@@ -167,7 +167,7 @@ def test_replace_restore_and_skip_on_one_machine(one_machine):
 
     machines.start(1, "stretto call wait")
     wait_for(lambda: "busy for" in machines.attempt(1, "stretto status")[1], "the operation blocks the replicas")
-    skip, status = commands("troubleshoot")
+    skip, status = commands("troubleshoot#Skip an operation that never ends")
     keyboard, terminal = pty.openpty()
     with os.fdopen(keyboard, "w") as keys, os.fdopen(terminal) as stdin:
         print("y", file=keys, flush=True)

@@ -10,6 +10,7 @@ import click
 
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
+from stretto.cli.resume import command as resume
 from stretto.cli.skip import command as skip
 from stretto.core.errors import ConfigurationError
 from stretto.moved import with_previous_keys
@@ -32,6 +33,7 @@ def command() -> None:
 
 
 command.add_command(skip)
+command.add_command(resume)
 
 
 @command.command()

@@ -56,6 +56,8 @@ def command(operation: str | None, source: ConfigSource, timeout: float, as_json
 
     The replicas are interrupted, and the caller gets OperationSkipped: the operation has changed nothing, on any replica. One
     that may have completed keeps its own result. Other calls in the same request proceed. Exit status 1 if it was not skipped.
+
+    Skipping the call of a timer holds all timers of its container, until `stretto log resume`.
     """
     from stretto.catalog import protocol_for
 

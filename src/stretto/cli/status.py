@@ -76,9 +76,11 @@ def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str 
 
 
 def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
+    from msgspec.structs import asdict
+
     from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, orders_by_placement, slow_followers
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, orders_by_placement, slow_followers, timers_of
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     versions = cluster_versions(members[: config.n], observers)
@@ -91,6 +93,7 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> d
         "one_round_trip_share": one_round_trip_share(config, members),
         "orders_by_placement": orders_by_placement(config, members),
         "slow_followers": slow_followers(config, members),
+        "timers": {name: asdict(stats) for name, stats in timers_of(config, members).items()},
         "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
         "replicas": shown[: config.n],
         "sequencers": shown[config.n :],
@@ -114,6 +117,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         orders_by_placement,
         round_trip_line,
         slow_followers,
+        timers_of,
     )
 
     table = Table(box=None, header_style="bold", pad_edge=False)
@@ -130,6 +134,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
+    if timers := timers_of(config, members):
+        lines.insert(0, Text("pending timers: " + ", ".join(f"{stats.pending:,} in {name}" for name, stats in timers.items())))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
     if orders_by_placement(config, members):

@@ -109,6 +109,8 @@ function take(data) {
   events = data.events;
 }
 
+const count = (value, className) => element("td", short(value), value ? className : "");
+
 // Methods with slow calls or exceptions come first, and within each group those that took the most time.
 function showMethods(methods) {
   const hasFaults = (stats) => stats.slow_calls + stats.exceptions > 0;
@@ -116,8 +118,16 @@ function showMethods(methods) {
   byId("methods").parentElement.hidden = !sorted.length;
   byId("methods").querySelector("tbody").replaceChildren(...sorted.map(([name, stats]) => {
     const row = element("tr");
-    const count = (value, className) => element("td", short(value), value ? className : "");
     row.append(element("td", name), count(stats.seconds), count(stats.slow_calls, "slow"), count(stats.exceptions, "failed"));
+    return row;
+  }));
+}
+
+function showTimers(timers) {
+  byId("timers").parentElement.hidden = !Object.keys(timers).length;
+  byId("timers").querySelector("tbody").replaceChildren(...Object.entries(timers).map(([name, stats]) => {
+    const row = element("tr");
+    row.append(element("td", stats.is_held ? `${name} (held)` : name), count(stats.pending), count(Math.floor(stats.late_s), "slow"), count(stats.failing, "failed"));
     return row;
   }));
 }
@@ -156,6 +166,7 @@ function show(data) {
     return row;
   }));
   showMethods(data.methods);
+  showTimers(data.timers);
   byId("events").replaceChildren(...data.events.toReversed().map((event) => {
     const line = element("li", "", event.kind);
     line.append(element("time", clock(event.time_s)), event.text);

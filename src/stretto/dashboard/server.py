@@ -12,7 +12,7 @@ from stretto.dashboard.history import MAX_ROWS, History, Members, Row
 from stretto.runtime.admin.health import completes_calls, warned
 from stretto.runtime.admin.member_status import MethodStats
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
-from stretto.runtime.admin.status import described, orders_by_placement, statuses_of
+from stretto.runtime.admin.status import described, orders_by_placement, statuses_of, timers_of
 from stretto.runtime.net.http_server import JSON, NOT_FOUND, Response, WebServer
 
 _FILES = {
@@ -77,6 +77,7 @@ def data(history: History, after_s: float) -> bytes:
             "events": [event._asdict() for event in tuple(history.events)],
             "members": [{key: value for key, value in member.items() if key != "metrics"} for member in described(config, members)],
             "methods": _methods(members),
+            "timers": timers_of(config, members),
             "replicas": config.n,
             "orders_by_placement": orders_by_placement(config, members),
             "calls_complete": completes_calls(found),

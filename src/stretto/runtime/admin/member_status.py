@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from stretto.core.membership import Membership
+from stretto.core.timers import TimerStats
 
 _Count = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 _Hex = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})*\Z")]
@@ -148,6 +149,10 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """By name. Empty for a state machine that is no service, and before release 0.4."""
     mutable_attributes: tuple[str, ...] = ()
     """The service's attributes whose changes a restart loses."""
+    timers: dict[str, TimerStats] = {}
+    """By container. Empty for an observer."""
+    timers_disabled: bool = False
+    """Whether its configuration stops it from firing the service's timers."""
     dead_jobs: _Count = 0
     """The ready jobs of all dead queues, if the service has `Queues`."""
     hash_probe: int | None = None
