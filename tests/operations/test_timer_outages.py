@@ -120,6 +120,14 @@ def test_one_skip_holds_a_container_until_it_is_resumed(operator, options):
     assert "are held" not in operator.attempt("status")[1]
 
 
+def test_one_skip_suffices_when_the_next_leader_hangs_in_its_own_call(operator):
+    operator.create("while True: pass", "--protocol multipaxos", "[timeouts]\nmax_operation_ms = 1000")
+    operator.attempt("call open 20")
+    operator.run("log skip " + operator.await_status(r"replica (\d) [^(]*timer closings \((\d+:\d+)\).* replica (?!\1)\d has been busy")[1])
+    operator.await_status("are held")
+    operator.await_closed([-1])
+
+
 def test_setting_ends_a_crash_loop_and_a_restore_fires_what_is_pending(operator):
     operator.create("os._exit(1)")
     operator.attempt("call open 20")

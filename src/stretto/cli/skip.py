@@ -13,6 +13,7 @@ from stretto.cli.options import json_option, source_option
 from stretto.cli.output import confirm, echo, print_json
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import StrettoError
+from stretto.core.timers import CALL_PREFIX
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -35,6 +36,10 @@ class Stuck(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.method or 'operation'} ({self.session}:{self.number})"
+
+    def fires_same_timers_as(self, other: Stuck) -> bool:
+        """Whether both call the timers of one container. If a leader hangs in a timer, its successor sends a call of its own."""
+        return any(name.startswith(CALL_PREFIX) for name in set(self.method.split(", ")) & set(other.method.split(", ")))
 
     @property
     def description(self) -> str:
@@ -63,10 +68,14 @@ def command(operation: str | None, source: ConfigSource, timeout: float, as_json
 
     config = load_present(source)
     protocol_for(config)
-    name, stuck = _choose(_find(config), operation)
+    found = _find(config)
+    name, stuck = _choose(found, operation)
     if operation is None:
         _confirm(name, stuck)
     reason = _skip(config, name, stuck, timeout)
+    for other in found.keys() - {name}:
+        if stuck.fires_same_timers_as(found[other]):
+            _skip(config, other, found[other], timeout)
     if as_json:
         print_json({"operation": name, "method": stuck.method, "skipped": reason is None, "reason": reason})
     elif reason is None:
@@ -91,8 +100,10 @@ def _find(config: ClusterConfig) -> dict[str, Stuck]:
 
 def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]:
     """The operation that is named, or else the only one. Raises StrettoError if it is not there."""
-    if operation is None and len(found) == 1:
-        return next(iter(found.items()))
+    if operation is None and found:
+        (name, first), *rest = found.items()
+        if all(first.fires_same_timers_as(other) for _, other in rest):
+            return name, first
     if operation in found:
         return operation, found[operation]
     others = "; ".join(stuck.description for stuck in found.values()) or "no reachable replica is busy with an operation"
