@@ -72,7 +72,7 @@ class CheckpointReader(Part):
     def begin(self) -> None:
         """Begin to read the newest checkpoint, if all replicas read it or the disk needs it, and no other is being read.
 
-        One that only shortens replay gives way: otherwise busy replicas might never compare their states.
+        One that only the disk needs gives way: otherwise busy replicas might never compare their states.
         """
         self._has_begun = True
         checkpoint = self.state.checkpoint
@@ -183,5 +183,6 @@ class CheckpointReader(Part):
 
     def snapshot(self) -> Any:
         checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
-        reading = position, self.place, self._is_only_for_disk, self.port.durable and checkpoints.has_stale_copy
+        copies = checkpoints.has_stale_copy, checkpoints.has_received and not self.state.committed
+        reading = position, self.place, self._is_only_for_disk, self.port.durable and copies
         return [checkpoints.size, checkpoints.upgrade_written, *reading, self._has_begun, self.last_read, self.overdue]

@@ -68,7 +68,6 @@ class Checkpoints:
         "_bytes_per_operation",
         "_extra",
         "_freed",
-        "_has_received",
         "_last_regular",
         "_measured_log_bytes",
         "_operations",
@@ -78,6 +77,7 @@ class Checkpoints:
         "due_bytes",
         "due_operations",
         "effects",
+        "has_received",
         "has_stale_copy",
         "has_work",
         "horizon",
@@ -108,6 +108,8 @@ class Checkpoints:
         self.without_undo = 0
         self.upgrade_written: int | None = 0
         self.has_work = False
+        self.has_received = False
+        """Whether a first chunk has ever come, from a peer or from the disk."""
         self.has_stale_copy = False
         """Whether a disk holds more than one state: fetched chunks are appended to it, and only a compaction removes what they replace."""
         self.steps = 0
@@ -123,7 +125,6 @@ class Checkpoints:
         self._bytes_per_operation = bytes_per_operation
         self._freed: list[Checkpoint] = []  # checkpoints whose reading has ended; they are freed in steps
         self._extra: Checkpoint | None = None  # until it is committed
-        self._has_received = False  # a first chunk, from a peer or from the disk
         self._last_regular = 0  # the position of the last committed checkpoint that was not extra
         self._measured_log_bytes = 0  # the log's total at the checkpoint that has `size`
         self._replaced_before = 0  # the sum of `replaced` up to the last checkpoint
@@ -150,8 +151,8 @@ class Checkpoints:
 
     def note_transfer(self, committed: int) -> None:
         """A first chunk has arrived. It supersedes the state up to `committed`, and the chunks of any earlier transfer."""
-        self.has_stale_copy |= committed > 0 or self._has_received
-        self._has_received = True
+        self.has_stale_copy |= committed > 0 or self.has_received
+        self.has_received = True
 
     def note_interrupted_transfer(self) -> None:
         """A start has found chunks on the disk that make no whole checkpoint."""
