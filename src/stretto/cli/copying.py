@@ -4,19 +4,52 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from stretto.core.errors import ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
+    from concurrent.futures import Future
 
     from stretto.core.config import ClusterConfig
     from stretto.core.node import Message
+    from stretto.runtime.admin.member_status import MemberStatus
     from stretto.storage.backup import BackupWriter, Header
 
 _TIMEOUT_SECONDS = 30.0
 """The longest time without progress, in seconds."""
+
+_POLLS = 30
+"""The number of checks for progress within that time."""
+
+
+class _Preparation:
+    """Watches the sources while no data comes. A source sorts the keys of each `Map` before its first chunk, however long that takes.
+
+    A stuck replica still reports its status, from another thread. So only a rising count of steps is progress.
+    """
+
+    def __init__(self, config: ClusterConfig, sources: Iterable[int]) -> None:
+        self._config = config
+        self._steps = dict.fromkeys(sources, 0)
+        self._requests: dict[int, Future[MemberStatus]] = {}
+
+    def poll(self) -> int:
+        """Return the highest count that has risen since the last call; 0 if none has. Does not wait for replies."""
+        from stretto.runtime.admin.metrics import status_or_silent
+        from stretto.runtime.system.threads import aside
+
+        highest = 0
+        for source, previous in self._steps.items():
+            if source in self._requests and self._requests[source].done():
+                steps = self._steps[source] = self._requests.pop(source).result().preparation_steps
+                if 0 < previous < steps:  # a few steps also precede each chunk that is lost on its way to us
+                    highest = max(highest, steps)
+            if source not in self._requests:
+                self._requests[source] = aside(partial(status_or_silent, self._config, source, _TIMEOUT_SECONDS))
+        return highest
 
 
 def header_for(config: ClusterConfig, cluster_id: bytes, position: int) -> Header:
@@ -61,13 +94,21 @@ async def copy_state(
     try:
         cluster_id = bytes.fromhex(writer.header.life)
         host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, cluster_id=cluster_id))
-        size = -1
+        sources = [source] if rescues else range(config.n)
+        preparation, idle_polls = _Preparation(config, sources), 0
         while not ended.done():
-            if writer.size == size:
-                asked = ", ".join(f"{name}:{port}" for name, port in ([config.places[source]] if rescues else config.places))
+            if idle_polls == _POLLS:
+                asked = ", ".join("{}:{}".format(*config.places[index]) for index in sources)
                 raise ClusterUnavailable(f"no data has come from {asked} for {_TIMEOUT_SECONDS:g} seconds; nothing was written")
             size = writer.size
-            await asyncio.wait({ended}, timeout=_TIMEOUT_SECONDS)
+            await asyncio.wait({ended}, timeout=_TIMEOUT_SECONDS / _POLLS)
+            if writer.size != size:
+                idle_polls = 0
+            elif steps := preparation.poll():
+                idle_polls = 0
+                progress(f"the source is sorting its keys, step {steps:,}", None)
+            else:
+                idle_polls += 1
         ended.result()
     finally:
         host.close()
