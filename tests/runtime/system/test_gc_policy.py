@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import gc
 import socket
+import sys
 import weakref
 from asyncio import Runner, sleep
 from collections.abc import Callable
 
 import pytest
 
-from stretto.runtime.system.gc_policy import collected_between_iterations
+from stretto.runtime.system import gc_policy
+from stretto.runtime.system.gc_policy import LeakGuard, collected_between_iterations, without_full_collections
 from stretto.runtime.system.loop import DatagramLoop
 
 
@@ -125,3 +127,47 @@ def test_gc_settings_are_restored() -> None:
     play(1, lambda: seen.append(gc.get_threshold()))
     assert seen != [before]
     assert gc.get_threshold() == before
+
+
+@pytest.mark.thorough
+def test_old_cycles_are_collected_once_they_pile_up(monkeypatch):
+    monkeypatch.setattr(gc_policy, "_LEAK_CHECK_S", 0)
+    links, cache = [], []
+    monkeypatch.setattr(sys, "getallocatedblocks", lambda: 100_000 * sum(link() is not None for link in links))
+
+    def replace_cached():
+        cache[:] = [Link()]
+        links.append(weakref.ref(cache[0]))
+
+    play(30, replace_cached, lambda: 500 * len(links))
+    assert [link() for link in links[:20]] == [None] * 20
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "collections"),
+    [([50, 100, 150, 200, 250], 0), ([None, None, None, None, 250], 0), ([0] * 5, 2), ([50, 0, 50, 0, 50], 1)],
+    ids=["growing", "fetched", "constant", "filling and draining"],
+)
+def test_only_objects_that_the_state_does_not_explain_cause_full_collections(monkeypatch, megabytes, collections):
+    objects, size, collected = 0, 0, []
+    monkeypatch.setattr(gc_policy, "_LEAK_CHECK_S", 0)
+    monkeypatch.setattr(sys, "getallocatedblocks", lambda: objects)
+    monkeypatch.setattr(gc, "collect", lambda: collected.append(objects))
+    guard = LeakGuard(lambda: size)
+    for each in megabytes:
+        objects, size = objects + 1_000_000, each and each << 20
+        guard.check()
+    assert len(collected) == collections
+
+
+@pytest.mark.thorough
+def test_loading_frees_young_cycles_without_a_full_collection():
+    gc.freeze()
+    gc.collect()  # so few objects are old now that Python would soon scan them all
+    before = gc.get_threshold(), gc.get_stats()[2]["collections"]
+    with without_full_collections():
+        link = weakref.ref(Link())
+        state = [[number] for number in range(500_000)]
+    assert (gc.get_threshold(), gc.get_stats()[2]["collections"]) == before
+    assert link() is None
+    del state

@@ -1,4 +1,4 @@
-"""A replica's current activity, for the watchdog, and its work counter, for the garbage collection policy."""
+"""A replica's current activity, for the watchdog, and its work and size, for the garbage collection policy."""
 
 from __future__ import annotations
 
@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from stretto.core.node import SkippingReplica
-from stretto.core.state_machine import name_in
+from stretto.core.state_machine import SizedMachine, name_in
 from stretto.runtime.admin.status import WAITING_FOR_DISK, WAITING_FOR_SPACE
 from stretto.runtime.host.node_host import NodeHost
 
 _SHOWN_BYTES = 48
+
+_WORK_OF_A_STEP = 16
+"""A step of a checkpoint counts as this many messages. It makes few objects, but they may be lists of thousands of keys."""
 
 
 def occupation(host: NodeHost) -> dict[str, Any]:
@@ -47,6 +50,14 @@ def _described(operations: Sequence[bytes]) -> dict[str, Any]:
 
 
 def work_of(host: NodeHost) -> int:
-    """The number of messages that the node has received plus the operations in its log so far: one request may hold a thousand."""
+    """The node's messages, checkpoint steps and operations so far: one request may hold a thousand operations."""
     state = getattr(host.node, "state", None)
-    return host.wire.messages_received + (0 if state is None else int(state.operations))
+    return host.wire.messages_received + (0 if state is None else int(state.operations + _WORK_OF_A_STEP * state.checkpoints.steps))
+
+
+def state_bytes_of(host: NodeHost) -> int | None:
+    """The estimated size of the node's state; 0 if its machine has no estimate, and None while another state is being fetched."""
+    state = getattr(host.node, "state", None)
+    if state is None or not isinstance(state.machine, SizedMachine):
+        return 0
+    return state.machine.estimate_size() if state.arrival is None else None
