@@ -2,7 +2,7 @@
 
 The wheel is built from the sdist, with a C compiler; the sdist is installed as on a machine that has none. None is given an extra.
 The wheel gets the lowest allowed versions of its dependencies. The git URL, which has only committed changes, is installed on
-the newest Python of conda-forge.
+the newest Python of conda-forge, where the servers are then checked for leaks.
 """
 
 from __future__ import annotations
@@ -107,6 +107,13 @@ def check(
     print(f"{where.name}: {version} works {form} the C extension; {sum(sizes) / 1e6:.0f} MB with its dependencies; {seconds:.0f} s")
 
 
+def check_garbage(binaries: Path) -> None:
+    """Check that an installed Stretto's processes free their garbage, which depends on the version of Python."""
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"]
+    run(binaries / "pip", "install", "--quiet", *extras["gateway"], *extras["redis"], *extras["security"], cwd=binaries)
+    run(binaries / "python", "-m", "support.garbage", cwd=ROOT / "tests")
+
+
 def main() -> None:
     """Check all of it; the exit status is 0 if everything works."""
     with tempfile.TemporaryDirectory(prefix="stretto-distributions-") as folder:
@@ -124,6 +131,7 @@ def main() -> None:
             print("skipped the newest Python: micromamba, which installs it, is not on the PATH")
         if (ROOT / ".git").exists():
             check(f"stretto @ git+{ROOT.resolve().as_uri()}", there / "git", batched=True, python=python)
+            check_garbage(there / "git" / "venv" / "bin")
         else:
             print(f"skipped the git URL and the newest Python: {ROOT} is not a git checkout")
 
