@@ -636,7 +636,8 @@ def test_reading_a_checkpoint_stops_when_the_state_is_replaced(is_whole: bool) -
         stage.settle(lambda flight: not isinstance(flight.message, CheckpointChunk) or next(chunks, None) is not None)
     assert (r2.state.arrival is None, r2.transfer.checkpoints_installed) == (is_whole, is_whole)
     stage.fire(2, "checkpoint")
-    assert "checkpoint" not in stage.ports[2].timers
+    assert r2.reader.checkpoint is (r2.state.checkpoint if is_whole else None)  # a fetched state is read to compact the disk
+    assert ("checkpoint" in stage.ports[2].timers) == is_whole
     stage.run(1_000 * MS)
     assert r2.state.snapshot() == r0.state.snapshot()
     stage.crash(2)
