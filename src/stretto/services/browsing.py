@@ -70,7 +70,7 @@ def browse(containers: Mapping[str, Container], request: DataRequest, max_value_
         return Refusal(f"there is no container {request.container!r}; the service has {', '.join(containers) or 'none'}", is_wrong_use=True)
     try:
         reader = _Reader(containers[request.container], max_value_bytes)
-        return reader.get(request) if isinstance(request, GetItem) else reader.list(request)
+        return reader.get(request) if isinstance(request, GetItem) else reader.scan(request)
     except BaseException as error:
         if is_interrupt(error):
             raise
@@ -98,7 +98,7 @@ class _Reader:
     def get(self, request: GetItem) -> Page | Refusal:
         container = self._container
         if isinstance(container, Cell):
-            return self.list(ListItems(request.container, start=request.key))
+            return self.scan(ListItems(request.container, start=request.key))
         if request.key is None:
             return Refusal(f"{request.container} is a {type(container).__name__}; name one of its keys", is_wrong_use=True)
         if (key := _first_fit(request.key, self._key_type.decode)) is None:
@@ -106,17 +106,18 @@ class _Reader:
         is_present = key in (range(len(container._items)) if isinstance(container, List) else container._items)
         return Page([self._item(key, self._stored(key))] if is_present else [], self._is_set)
 
-    def list(self, request: ListItems) -> Page | Refusal:
+    def scan(self, request: ListItems) -> Page | Refusal:
         self._max_value_bytes = min(self._max_value_bytes, request.max_value_bytes or self._max_value_bytes)
         arguments = request.prefix, request.start, request.stop
         if isinstance(self._container, Cell):
             if any(arguments):
                 return Refusal(f"{request.container} is a Cell, which has no keys; leave the key out", is_wrong_use=True)
             return Page([self._item(None, encode(self._container._value))])
-        prefix, start, stop = bounds = [argument and _first_fit(argument, self._decode_bound) for argument in arguments]
+        bounds: list[Any] = [argument and _first_fit(argument, self._decode_bound) for argument in arguments]
         for argument, bound in zip(arguments, bounds, strict=True):
             if argument and bound is None:
                 return self._refuse_key(argument)
+        prefix, start, stop = bounds
         if prefix is not None:
             if not isinstance(prefix, str | bytes | tuple):
                 return Refusal(f"keys of type {self._key_type._name} have no prefix; use --start and --stop", is_wrong_use=True)
