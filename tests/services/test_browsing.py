@@ -132,6 +132,11 @@ def test_printed_key_can_be_pasted_into_a_shell(key):
     assert (len(keys(machine, start=text)), len(keys(machine, stop=text))) == (1, 0)
 
 
+def test_key_that_resembles_python_gives_no_warning(recwarn):
+    assert key_argument("1in").candidates == (encode("1in"), encode(b"1in"))
+    assert not recwarn
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("size", [1_500, 15_000])
 def test_lasting_key_of_a_changing_map_appears_once(size):

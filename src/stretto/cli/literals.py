@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import warnings
 from ast import literal_eval
 from collections.abc import Iterator
 from contextlib import suppress
@@ -18,9 +19,11 @@ def meanings(text: str) -> Iterator[Any]:
     """The interpretations of the text: a JSON or Python literal, the text itself, and its bytes."""
     for read in (json.loads, literal_eval):  # Python reads some escapes of JSON otherwise
         try:
-            yield read(text)
+            with warnings.catch_warnings(action="ignore"):  # Python warns of the syntax of texts such as 1in
+                meaning = read(text)
         except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
             continue
+        yield meaning
     yield text
     yield text.encode("utf-8", "surrogateescape")
 
