@@ -138,7 +138,10 @@ def test_how_to(reader, name):
 @pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed: apt-get install jq")
 def test_look_at_and_correct_data(reader):
-    reader.follow(page("how-to/data"))
+    steps, check = page("how-to/data").split("\n5. ")
+    reader.follow(steps)
+    wait_for(lambda: all((replica["metrics"] or {}).get("version") == 2 for replica in LocalCluster(Path.cwd()).status()))
+    reader.follow(check)
 
 
 def service_of(name, service):
