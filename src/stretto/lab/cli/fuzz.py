@@ -201,6 +201,7 @@ def _print(totals: Totals) -> None:
         ("operations", f"{totals.operations:,} with a result, {totals.unanswered:,} without"),
         ("relayed reads", f"{totals.relayed_reads:,}"),
         ("reads without the leader", f"{totals.reads_without_leader:,}"),
+        ("timers fired", f"{totals.timers_fired:,}"),
         ("messages", f"{totals.messages:,} in {totals.virtual_seconds:,.1f} virtual seconds"),
         ("reconciliations", f"{totals.reconciliations:,}"),
         ("restarts", f"{totals.restarts:,}; {totals.recoveries:,} of them with lost state, and back in service"),

@@ -162,6 +162,7 @@ def _run_and_draw(simulation: Simulation, file: Path) -> SimulationResult:
     recorder = Recorder(world, skip_registration=True)
     result = simulation.run()
     names = {machine.address: f"client {index}" for index, machine in enumerate(simulation.clients)}
+    names |= {machine.address: f"timers of {index}" for index, machine in enumerate(simulation.timer_clients)}
     names |= {spec.replicas + index: f"sequencer {index}" for index in range(spec.sequencers)}
     names |= {address: f"replica {address}" for address in world.group}
     names |= {address: "joining replica" for address in world.machines if address not in names}
@@ -203,6 +204,8 @@ def _print(result: SimulationResult, speed: int) -> None:
     if result.latency_us is not None:
         latency = result.latency_us
         facts.append(("latency", f"p50 {latency.p50:,.0f}, p90 {latency.p90:,.0f}, p99 {latency.p99:,.0f}, max {latency.max:,.0f} us"))
+    if result.timers_fired:
+        facts.append(("timers fired", f"{result.timers_fired:,}"))
     facts += [
         ("committed", f"position {result.committed:,}"),
         ("history", "not checked" if result.history is None else f"linearizable: {result.history}"),

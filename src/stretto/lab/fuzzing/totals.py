@@ -33,6 +33,7 @@ class Totals(msgspec.Struct):
     relayed_reads: int = 0
     reads_without_leader: int = 0
     lost_sent_entries: int = 0
+    timers_fired: int = 0
     seconds: float = 0.0
     runs_by_replicas: dict[int, int] = msgspec.field(default_factory=dict)
     runs_by_durability: dict[str, int] = msgspec.field(default_factory=dict)
@@ -62,6 +63,7 @@ class Totals(msgspec.Struct):
         self.relayed_reads += outcome.relayed_reads
         self.reads_without_leader += outcome.reads_without_leader
         self.lost_sent_entries += outcome.lost_sent_entries
+        self.timers_fired += outcome.timers_fired
         self.undecided += outcome.history == UNDECIDED
         self.failed += outcome.violation is not None
         self.runs_by_replicas[spec.replicas] = self.runs_by_replicas.get(spec.replicas, 0) + 1

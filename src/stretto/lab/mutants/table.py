@@ -21,6 +21,7 @@ from stretto.lab.mutants import (
     starts,
     state,
     timekeeping,
+    timers,
     views,
 )
 from stretto.lab.mutants.mutant import Mutant
@@ -40,6 +41,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *adaptive.MUTANTS,
     *deadlines.MUTANTS,
     *timekeeping.MUTANTS,
+    *timers.MUTANTS,
     *queries.MUTANTS,
     *batching.MUTANTS,
     *rare.MUTANTS,

@@ -72,6 +72,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
     """The entries that leaders had sent before their sync, and lacked after a restart. Only a run with checks counts them."""
     reads_without_leader: int = 0
     """The reads that a quorum of followers completed. Only a run with checks counts them."""
+    timers_fired: int = 0
+    """The committed calls of timer methods that have succeeded. Only a run with checks counts them."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

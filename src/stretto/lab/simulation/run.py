@@ -15,6 +15,7 @@ from stretto.core.model import Model
 from stretto.core.node import Address, Message, Node, Port, Replica
 from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
 from stretto.core.state_machine import OUT_OF_MEMORY, SKIPPED, NullMachine, StateMachine
+from stretto.core.timers import schedule_of
 from stretto.core.trace import Tracer
 from stretto.lab.simulation.cloud import CloudNetwork
 from stretto.lab.simulation.coverage import Coverage
@@ -30,6 +31,7 @@ from stretto.lab.simulation.metering import MeteredMachine
 from stretto.lab.simulation.network import DirectNetwork, DisturbedNetwork, Network
 from stretto.lab.simulation.result import FoundViolation, SimulationResult, percentiles
 from stretto.lab.simulation.spec import WRONG_NS, SimulationSpec
+from stretto.lab.simulation.timers import TimerHost
 from stretto.lab.simulation.world import Codec, Machine, World
 from stretto.lab.verify.calls import CallObserver
 from stretto.lab.verify.conformance.replies import ReplyObserver
@@ -41,6 +43,7 @@ from stretto.lab.verify.leases import check_leases
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, check, is_linearization
 from stretto.lab.verify.logs import LogObserver
 from stretto.lab.verify.standings import StandingObserver
+from stretto.lab.verify.timers import TimerObserver
 from stretto.lab.verify.violation import Violation, shortened
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
@@ -51,6 +54,10 @@ CLIENT_ADDRESSES: Address = 1 << 20
 _POLL_NS = 1_000_000
 _QUIET_NS = 200_000_000
 """The time without calls before a restore, in nanoseconds. Requests between hosts have completed by then."""
+_TIMER_FAULTS_NS = 200_000_000
+"""For how long the faults go on after the last call, if the service has timers. Many runs would otherwise end before one is due."""
+_TIMER_HORIZON_NS = 1_000_000_000
+"""When the faults are healed, the timers that are due within this time must fire."""
 _STEPS_TO_A_LOOK = 7
 """The number of steps between two invariant checks, made by the node that took the last step.
 
@@ -104,6 +111,7 @@ class Simulation:
     """The nodes of one run and their observers. `simulate` is the usual way to use it.
 
     `history` has every call of the run so far, if the specification asks for checks; `clients` are the machines of the client nodes.
+    If the service has timers, `timer_clients` are those through which the replicas fire them.
     """
 
     def __init__(
@@ -124,21 +132,26 @@ class Simulation:
         self._backup: Backup | None = None
         observer = protocol.observer if MEMBER in spec.faults and not set(APART_FROM_MEMBER) & set(spec.faults) else None
         group = range(spec.replicas if observer is None else spec.replicas + SPARES)
-        addresses = range(CLIENT_ADDRESSES, CLIENT_ADDRESSES + spec.clients)
+        self._newest = newest = newer_machine or machine
+        reference = newest()
+        self._timers = None if schedule_of(reference) is None else TimerObserver(reference)
+        self._rules = RULES.get(protocol.name) if spec.checks else None
+        self._calls = CallObserver(lambda: self._timers or reference, None if self._rules is None else ReplyObserver(self._rules))
+        addresses = range(CLIENT_ADDRESSES, CLIENT_ADDRESSES + spec.clients + (0 if self._timers is None else len(group)))
         waiting = range(addresses.stop, addresses.stop + (0 if observer is None else len(group)))
         sequencers = range(spec.replicas, spec.replicas + spec.sequencers)
         self.world, network = _world_of(spec, protocol, group, (*sequencers, *addresses, *waiting), trace)
         self._replicas = [self._replica_host(address, protocol) for address in group]
         self._sequencers = [self.world.add(Machine(self.world, a, spec.sequencer_costs, Random(f"{spec.seed}/{a}"))) for a in sequencers]
-        self.clients = [self.world.add(Machine(self.world, a, spec.client_costs, Random(f"{spec.seed}/{a}"))) for a in addresses]
+        clients = [self.world.add(Machine(self.world, a, spec.client_costs, Random(f"{spec.seed}/{a}"))) for a in addresses]
+        self.clients, self.timer_clients = clients[: spec.clients], clients[spec.clients :]
+        self._timer_hosts = list(map(self._timer_host, self._replicas, self.timer_clients))
+        self._fires_timers = self._timers is not None
         self._set_clocks()
         self._start_nodes(protocol, spec.config(), machine)
         self.lifecycle = Lifecycle(self._replicas[: spec.replicas], self._restart)
-        self._newest = newest = newer_machine or machine
         self._members = None if observer is None else self._changing_members(observer, waiting, newest)
         self._faults = self._begin_faults(network, workload)
-        self._rules = RULES.get(protocol.name) if spec.checks else None
-        self._calls = CallObserver(newest, None if self._rules is None else ReplyObserver(self._rules))
         self._early_sends = EarlySendObserver()
         self._coverage = Coverage(lambda: self._faults.active)
         self._begin_checks()
@@ -189,7 +202,10 @@ class Simulation:
 
     def _work_under_faults(self) -> None:
         self.load.begin(self.spec.operations)
-        self.world.run(self.world.now_ns + self.spec.fault_ns, self._max_events)
+        end_ns = self.world.now_ns + self.spec.fault_ns
+        self.world.run(end_ns, self._max_events)
+        if self._timers is not None:
+            self.world.run(min(end_ns, self.world.now_ns + _TIMER_FAULTS_NS), self._max_events)
         self._faults.heal()
 
     def _settle(self) -> int:
@@ -203,12 +219,13 @@ class Simulation:
         if self.load.outstanding:
             self.load.end()
             self._run_until(deadline_ns, lambda: f"{self.load.outstanding} calls that were pending when the faults were healed")
+        if self._timers is not None:
+            self._settle_timers(self._timers, deadline_ns)
         self.load.begin_afresh()
         self._run_until(deadline_ns, lambda: "fresh calls, made when the faults were healed,")
         called_ns = self.world.now_ns
         if self.spec.checks:
-            self.world.at(self.world.now_ns, self._poll_commits)
-            self._run_until(deadline_ns, self._uncommitted)
+            self._wait_for(self._is_settled, deadline_ns, self._uncommitted)
             self._calls.finish()
             for machine in self.lifecycle.running():
                 machine.node.check_invariants()
@@ -217,6 +234,23 @@ class Simulation:
             check_leases(self._calls.executed[: self._timed_calls])
         self._settled_ms = (self.world.now_ns - began_ns) / 1e6
         return called_ns
+
+    def _settle_timers(self, timers: TimerObserver, deadline_ns: int) -> None:
+        """The timers that are due soon must fire, without any client's help. Then stop the drivers, so that the log comes to an end."""
+        self.load.end()
+        idle_ns = self.world.now_ns
+        if self.spec.checks and any(host.is_running for host in self._timer_hosts):
+            self._wait_for(lambda: self._calls.has_committed(idle_ns), deadline_ns, self._uncommitted)
+            timers.await_due(self._calls.time_ns + _TIMER_HORIZON_NS)
+            # A leader with damaged state may lack a timer, and only a later call or checkpoint would show that.
+            self._wait_for(
+                lambda: bool(self.lifecycle.damaged) or not timers.awaited(),
+                deadline_ns,
+                lambda: f"the due timers {shortened(timers.awaited())}",
+            )
+        self._fires_timers = False
+        for host in self._timer_hosts:
+            host.stop()
 
     def _restore(self, at_ns: int) -> None:
         """Stop the cluster at `at_ns`, and restore it on the first machines from a backup that has all calls.
@@ -237,6 +271,7 @@ class Simulation:
             members.recreate()
         for host in self._sequencers:
             host.crash()
+        self._fires_timers = self._timers is not None
         self._start_members()
         self._begin_checks()
         for host in outdated:
@@ -269,11 +304,20 @@ class Simulation:
             reason = f"{what()} have not completed in {self.spec.settle_ns / 1e9:g} s without a fault"
             raise Violation("no progress", reason)
 
-    def _poll_commits(self, _first: Any, _second: Any) -> None:
-        if self._calls.uncommitted or self._laggards() or self._undetected() or self._awaits_newer_version() or self._is_changing():
-            self.world.at(self.world.now_ns + _POLL_NS, self._poll_commits)
-        else:
-            self.world.stop()
+    def _wait_for(self, condition: Callable[[], bool], deadline_ns: int, what: Callable[[], str]) -> None:
+        def poll(_first: Any, _second: Any) -> None:
+            if condition():
+                self.world.stop()
+            else:
+                self.world.at(self.world.now_ns + _POLL_NS, poll)
+
+        self.world.at(self.world.now_ns, poll)
+        self._run_until(deadline_ns, what)
+
+    def _is_settled(self) -> bool:
+        return not (
+            self._calls.uncommitted or self._laggards() or self._undetected() or self._awaits_newer_version() or self._is_changing()
+        )
 
     def _laggards(self) -> list[Address]:
         """The running replicas that have not committed everything that another has committed, or are not in service."""
@@ -333,8 +377,9 @@ class Simulation:
         self._replicas[spec.replicas - 1 - spec.dead].slowdown_ns += spec.slow_ns
         for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
             world.at(_POLL_NS, self._crash_for_good, host)
+        clients = [*self.clients, *self.timer_clients]
         targets = FaultTargets(
-            world, network, self.lifecycle, self.clients, self._sequencers, self._begin_sequencer, workload, self._renewed, self._members
+            world, network, self.lifecycle, clients, self._sequencers, self._begin_sequencer, workload, self._renewed, self._members
         )
         begin_degradations(spec.weather, targets, spec.timeouts, f"{spec.seed}/weather")
         return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, targets, f"{spec.seed}/faults")
@@ -363,7 +408,7 @@ class Simulation:
             self._views.committed(position, entry)
 
     def _delivered(self, machine: Machine, sender: Address, message: Message) -> None:
-        if self._calls.replies is not None and 0 <= machine.address - CLIENT_ADDRESSES < len(self.clients):
+        if self._calls.replies is not None and 0 <= machine.address - CLIENT_ADDRESSES < len(self.clients) + len(self.timer_clients):
             self._calls.replies.received(machine.address, machine.node.n, sender, message)
 
     def _observe(self, host: Machine, replica: Replica, start: Start, has_state: bool) -> None:
@@ -400,6 +445,13 @@ class Simulation:
         open_store = partial(Store, identity=identity, record_types=protocol.record_types)
         return self.world.add(DurableMachine(self.world, address, spec.costs, random, spec.disk, open_store))
 
+    def _timer_host(self, replica: Machine, client: Machine) -> TimerHost:
+        def open_client() -> None:
+            config = self.spec.config() if self._members is None else self._members.adopt_epoch(client, replica)
+            client.start(lambda port: self._protocol.client(port, config))
+
+        return TimerHost(self.world, replica, client, open_client, self._calls if self.spec.checks else None)
+
     def _set_clocks(self) -> None:
         """Let clocks be wrong as the specification says."""
         spec = self.spec
@@ -434,9 +486,13 @@ class Simulation:
                 made = MeteredMachine(made, self.world.machines[port.address])
             if start.membership is None:
                 start = replace(start, backup=self._backup, cluster_version=self.spec.initial_cluster_version())
-                return protocol.replica(port, config, port.address, made, start)
-            index = start.membership.replicas.index((f"replica-{port.address}", 1))
-            return protocol.replica(port, config.with_members(start.membership), index, made, start)
+                replica = protocol.replica(port, config, port.address, made, start)
+            else:
+                index = start.membership.replicas.index((f"replica-{port.address}", 1))
+                replica = protocol.replica(port, config.with_members(start.membership), index, made, start)
+            if self._fires_timers and not self._replicas[port.address].crashed:  # a constructor may stop its node
+                self._timer_hosts[port.address].start(replica)
+            return replica
 
         self._new_replica = new_replica
         self._start_members()
@@ -566,6 +622,7 @@ class Simulation:
             violation=violation,
             relayed_reads=0 if self._calls.replies is None else self._calls.replies.relayed_reads,
             reads_without_leader=0 if self._calls.replies is None else self._calls.replies.reads_without_leader,
+            timers_fired=0 if self._timers is None else self._timers.fired,
             lost_sent_entries=self._early_sends.lost_entries,
         )
 

@@ -223,6 +223,9 @@ class Machine:
         self.memory = MemoryBudget()
         self.drop_state: Callable[[], None] = self.crash
         """See `stretto.core.memory.LimitedPort`. The fault that limits the memory replaces it."""
+        self.on_quiesce: Callable[[bool], None] = lambda is_quiescent: None
+        """Called for each `port.rest`."""
+        self.on_crash: Callable[[], None] = lambda: None
         self.random = random
         self.node: Any = None
         self.crashed = False
@@ -307,6 +310,7 @@ class Machine:
         self._outbox.clear()
         self._wakeups.clear()
         self._at_burst_end.clear()
+        self.on_crash()
         if self._world.on_crash is not None:
             self._world.on_crash(self)
 
@@ -406,7 +410,7 @@ class Machine:
         self._at_burst_end.pop(name, None)
 
     def rest(self, is_resting: bool) -> None:
-        """Do nothing."""
+        self.on_quiesce(is_resting)
 
     def join_group(self) -> None:
         """Do nothing."""

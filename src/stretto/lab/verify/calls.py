@@ -87,6 +87,15 @@ class CallObserver:
         """How many accepted results are not in the committed log yet."""
         return len(self._accepted) + self.queries.pending
 
+    @property
+    def time_ns(self) -> int:
+        """The cluster time at which the last committed entry was executed."""
+        return self._time_ns
+
+    def has_committed(self, returned_ns: int) -> bool:
+        """Whether all operations that had a result by this time are committed."""
+        return all((operation.returned_ns or 0) > returned_ns for operation in self._accepted.values())
+
     def order(self) -> list[Operation]:
         """The calls in the order in which they took effect: that of the committed log, with each query after its position."""
         ranks = {
