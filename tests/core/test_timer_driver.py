@@ -152,6 +152,7 @@ def test_skip_after_hours_drops_the_round_and_holds_the_container(leader):
     leader.leads = True
     leader.time_ns += SKIP_PAUSE_NS
     assert (leader.sweep(), leader.stats()["pending"], leader.stats()["is_held"]) == ([], 20, True)
+    assert leader.stats()["late_s"] > 20 * 3_600
 
 
 def test_next_leader_waits_for_the_hold_after_a_skip(leader):

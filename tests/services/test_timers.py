@@ -126,7 +126,7 @@ def refilled(machine):
 
 def test_index_follows_random_changes_their_undo_and_a_transfer(machine):
     def view(machine):
-        return machine.snapshot(), due(machine), machine.timer_schedule.stats(float)
+        return machine.snapshot(), due(machine), machine.timer_schedule.stats(END, 0)
 
     random, done = Random(1), []
     for step in range(300):

@@ -207,9 +207,8 @@ class TimerDriver:
                     self._host.warn("timer call", f"the call of a timer in {timer.container} failed, and will be repeated: {outcome}")
 
     def metrics(self) -> dict[str, Any]:
-        """The `TimerStats` by container. A timer that was set to a time in the past is late only from then on."""
-        time_ns = self._replica.leader_time_ns() or 0
-        stats = self._schedule.stats(lambda due_ns: max(0, time_ns - max(due_ns, self._caught_up_ns)) / 1e9)
+        """The `TimerStats` by container."""
+        stats = self._schedule.stats(self._replica.leader_time_ns(), self._caught_up_ns)
         return {"timers": msgspec.to_builtins(stats)}
 
 

@@ -106,8 +106,11 @@ class Schedule(Protocol):
     def take_busy_ns(self, clock: Callable[[], int]) -> dict[str, int]:
         """By container, the time that its method has taken in this process since the last call. `clock` measures it from now on."""
 
-    def stats(self, lateness_s: Callable[[int], float]) -> dict[str, TimerStats]:
-        """By container. `lateness_s` converts the first due time."""
+    def stats(self, time_ns: int | None, caught_up_ns: int) -> dict[str, TimerStats]:
+        """By container. No timer is late if the time is unknown.
+
+        A timer that was set to the past is late only from then on. So lateness counts from the last complete sweep, at `caught_up_ns`.
+        """
 
 
 def schedule_of(machine: StateMachine) -> Schedule | None:

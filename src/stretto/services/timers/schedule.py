@@ -38,13 +38,20 @@ class ServiceSchedule:
             each.clock, each.busy_ns = clock, 0
         return busy_ns
 
-    def stats(self, lateness_s: Callable[[int], float]) -> dict[str, TimerStats]:
+    def stats(self, time_ns: int | None, caught_up_ns: int) -> dict[str, TimerStats]:
+        def late_s(each: TimerOperations) -> float:
+            if time_ns is None or not (first := each.index.by_time.first(1)):
+                return 0.0
+            due_ns: int = first[0][0]
+            since_ns = due_ns if each.held.value else max(due_ns, caught_up_ns)  # no sweep has tried a held timer
+            return max(0, time_ns - since_ns) / 1e9
+
         return {
             name: TimerStats(
                 pending=len(each.timers),
                 failing=each.index.failing.count(),
                 failing_key=next(map(repr, each.index.failing.first(1)), ""),
-                late_s=next((lateness_s(due_ns) for due_ns, _ in each.index.by_time.first(1)), 0.0),
+                late_s=late_s(each),
                 is_held=each.held.value,
             )
             for name, each in self.active.items()
