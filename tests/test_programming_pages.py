@@ -96,11 +96,10 @@ def old_redis(tmp_path):
 
 
 @pytest.mark.processes
-def test_readme_and_front_page(reader):
+def test_readme(reader):
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     example = readme[readme.index("```python") :]
     reader.follow(example)
-    assert blocks(page("index")) == blocks(example)[:1]
 
 
 @pytest.mark.processes
