@@ -68,7 +68,7 @@ def test_a_port_in_use(config: ClusterConfig, tmp_path: Path, capsys: pytest.Cap
 MISSING = [
     ({"multicast": Multicast("239.83.84.1", 7_000, "192.0.2.1")}, "multicast.interface: 192.0.2.1 carries no multicast"),
     ({"replicas": (Member("192.0.2.1", 7_000),), "multicast": None}, "replicas[0].host: 192.0.2.1 is not an address of this machine"),
-    ({"replicas": (Member("a.invalid", 7_000),), "multicast": None}, "replicas[0].host: 'a.invalid' has no IPv4 address"),
+    ({"replicas": (Member("a.invalid", 7_000),), "multicast": None}, "replicas[0].host: 'a.invalid' has no IP address"),
 ]
 
 

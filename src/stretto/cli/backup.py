@@ -21,6 +21,7 @@ from stretto.cli.output import echo, print_json, progress_line
 from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
+from stretto.core.hosts import is_ipv6
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -135,8 +136,8 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
         host_port = MemberPlace()(str(source))
         return rescue_running(load_present(config_file, must_reply=False), host_port, target)
 
-    host = str(file).rpartition(":")[0]  # a file may have a time in its name
-    if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or host in dict(load_config(config_file).places)):
+    host = str(file).rpartition(":")[0].strip("[]")  # a file may have a time in its name
+    if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or is_ipv6(host) or host in dict(load_config(config_file).places)):
         raise click.UsageError(f"{file} is an address; the last argument names the FILE to write")
     with ended_by_signals():
         rescued = rescue_best(load_config(config_file), sources, file, copy)

@@ -12,6 +12,7 @@ import click
 from stretto.core.cluster_url import CLUSTER_VARIABLE, ConfigSource, is_gateway_url, is_url, parse_source
 from stretto.core.config import DEFAULT_PROTOCOL, FILE_NAME
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import canonical_host
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Option = Callable[[Command], Command]
@@ -23,7 +24,7 @@ SOURCE_HELP = f"The cluster's configuration file, or its URL: stretto://HOST:POR
 
 
 class MemberPlace(click.ParamType[Any]):
-    """The type of a HOST:PORT parameter."""
+    """The type of a HOST:PORT parameter. An IPv6 address may lack its brackets, which the name of a systemd unit cannot have."""
 
     name = "host:port"
 
@@ -34,7 +35,10 @@ class MemberPlace(click.ParamType[Any]):
         host, _, port = value.rpartition(":")
         if not host or not port.isdecimal() or not 1 <= int(port) <= 65_535:
             self.fail(f"{value!r} is not HOST:PORT, such as 10.0.0.4:7000", param, ctx)
-        return host, int(port)
+        try:
+            return canonical_host(host), int(port)
+        except ValueError as error:
+            self.fail(f"{value!r} is not HOST:PORT, such as [fd00::4]:7000: {host!r} {error}", param, ctx)
 
 
 class TakingDashes(click.Command):

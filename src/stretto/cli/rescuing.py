@@ -11,6 +11,7 @@ from stretto.cli.copying import copy_state, header_for
 from stretto.cli.log import Entered, Positions, check_epoch_file, last_entered, read_directory
 from stretto.cli.output import echo, progress_line
 from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.hosts import address_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -101,8 +102,8 @@ def _reaching(config: ClusterConfig, host_port: HostPort) -> ClusterConfig:
             return replace(config, replicas=tuple(Member(*each) for each in host_ports), epoch=epoch)
     if host_port in config.places:
         return config
-    members = ", ".join(f"{host}:{port}" for host, port in config.places)
-    raise ConfigurationError(f"{host_port[0]}:{host_port[1]} is not a directory, and no replica replies there; the members are {members}")
+    members = ", ".join(address_text(host, port) for host, port in config.places)
+    raise ConfigurationError(f"{address_text(*host_port)} is not a directory, and no replica replies there; the members are {members}")
 
 
 def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Rescued:
@@ -125,7 +126,7 @@ def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Re
             f"replica {index} has state, and waits for its disk: keep it running, free some space if the disk is full, and try again"
         )
     if not sends or not position:
-        who = f"the observer at {host_port[0]}:{host_port[1]}" if before.is_observer else f"replica {index}"
+        who = f"the observer at {address_text(*host_port)}" if before.is_observer else f"replica {index}"
         advice = "leave it out, or if its data directory is a former member's, stop it and name that"
         raise StrettoError(f"{who} has no state to copy: its status is {before.status}, at position {position}; {advice}")
     header = header_for(config, bytes.fromhex(before.life), position)
@@ -137,7 +138,7 @@ def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Re
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
     if before.is_observer and not before.has_disk:
-        reason = f"the observer at {host_port[0]}:{host_port[1]} has only what it has copied since it started"
+        reason = f"the observer at {address_text(*host_port)} has only what it has copied since it started"
         echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
     if before.is_observer or counts_as_lost or before.precedes_epoch(position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before.committed, 0)

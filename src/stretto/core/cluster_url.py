@@ -9,13 +9,14 @@ from typing import TypeAlias
 from urllib.parse import quote, unquote
 
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text, canonical_host
 
 CLUSTER_VARIABLE = "STRETTO_CLUSTER"
 """The environment variable with the path or URL of the default cluster."""
 
 _FORM = "stretto://HOST:PORT[,HOST:PORT...]/NAME, as in stretto://10.0.0.1:7000,10.0.0.2:7000/orders"
 _URL_START = re.compile(r"\s*([a-z][a-z0-9+.-]*://|stretto:)", re.IGNORECASE)
-_SEED = re.compile(r"([\w.-]+):([0-9]{1,5})")
+_SEED = re.compile(r"([\w.-]+|\[[^\]:]*:[^\]]*\]):([0-9]{1,5})")
 
 
 @dataclass(frozen=True)
@@ -26,7 +27,7 @@ class ClusterUrl:
     name: str
 
     def __str__(self) -> str:
-        seeds = ",".join(f"{host}:{port}" for host, port in self.seeds)
+        seeds = ",".join(address_text(host, port) for host, port in self.seeds)
         return f"stretto://{seeds}/{quote(self.name, safe='', errors='replace')}"
 
 
@@ -67,13 +68,15 @@ def parse_url(text: str) -> ClusterUrl:
 
 
 def _parse_seed(text: str) -> tuple[str, int]:
-    if text.startswith("["):
-        raise _malformed(f"{text!r} is an IPv6 address, and members have only IPv4")
     if (match := _SEED.fullmatch(text)) is None:
-        raise _malformed(f"{text!r} is not HOST:PORT")
+        hint = " (an IPv6 address needs brackets, as in [fd00::1]:7000)" if text.count(":") > 1 else ""
+        raise _malformed(f"{text!r} is not HOST:PORT{hint}")
     if not 1 <= (port := int(match[2])) <= 65_535:
         raise _malformed(f"{port} is not a port (1 to 65535)")
-    return match[1], port
+    try:
+        return canonical_host(match[1]), port
+    except ValueError as error:
+        raise _malformed(f"{match[1]} {error}") from None
 
 
 def _malformed(fault: str) -> ConfigurationError:

@@ -70,7 +70,6 @@ _COOKIE_NS = 2_000_000_000
 _PERIOD_NS = 100_000_000
 _MAX_REPLIES = 200
 """The approximate limit on replies to unknown senders in one `_PERIOD_NS`."""
-_ENDPOINT_AND_SLOT = struct.Struct(">QQ")
 _CHALLENGE = struct.Struct(f">Q{_COOKIE_BYTES}s")
 _NOT_KNOWN = "sealed by a process that is not known yet"
 _NOT_ITS_NAME = "sender does not match its key"
@@ -361,7 +360,7 @@ class SecureChannels:
         return self._now_ns() // _COOKIE_NS + 1
 
     def _cookie(self, endpoint: int, slot: int) -> bytes:
-        return blake2b(_ENDPOINT_AND_SLOT.pack(endpoint, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
+        return blake2b(b"%x %x" % (endpoint, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
 
     def _may_reply(self, endpoint: int) -> bool:
         """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""

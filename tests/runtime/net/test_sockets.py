@@ -48,8 +48,8 @@ def test_hosts_of_other_machines_are_named() -> None:
     assert refused(elsewhere).startswith("replicas[0].host: 192.0.2.7 is not an address of this machine")
     for name in ("no-such-host.invalid", "a..b", "x" * 300):
         nowhere = msgspec.structs.replace(elsewhere, replicas=(Member(name, 7_000),))
-        assert re.match(r"replicas\[0\]\.host: .* has no IPv4 address", refused(nowhere))
-        with pytest.raises(ConfigurationError, match="has no IPv4 address"):
+        assert re.match(r"replicas\[0\]\.host: .* has no IP address", refused(nowhere))
+        with pytest.raises(ConfigurationError, match="has no IP address"):
             open_client_sockets(nowhere)
 
 

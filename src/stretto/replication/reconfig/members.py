@@ -45,6 +45,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from stretto.core.config import BootstrapEpoch
+from stretto.core.hosts import address_text
 from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
@@ -352,4 +353,4 @@ class Reconfiguration(Part):
 
 
 def _text(host_port: HostPort) -> str:
-    return f"{host_port[0]}:{host_port[1]}"
+    return address_text(*host_port)

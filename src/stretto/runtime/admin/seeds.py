@@ -22,8 +22,9 @@ from stretto.core.cluster_url import ClusterUrl, ConfigSource
 from stretto.core.config import KEYS_VARIABLE, OBSERVER, ClusterConfig, Timeouts, load_config
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 from stretto.core.framing import VERSION, Refused
+from stretto.core.hosts import address_text
 from stretto.runtime.admin.config_reply import ConfigReply, SeededConfig
-from stretto.runtime.net.addresses import addresses_of
+from stretto.runtime.net.addresses import addresses_of, family_of
 from stretto.runtime.net.admin_frames import ANY_CLUSTER, admin_frames_of
 from stretto.runtime.net.message_versions import version_mismatch
 from stretto.runtime.net.tcp import LENGTH_BYTES, with_length
@@ -48,7 +49,7 @@ class _Reply(NamedTuple):
     config: ClusterConfig
 
     def __str__(self) -> str:
-        members = ", ".join(f"{host}:{port}" for host, port in self.config.places)
+        members = ", ".join(address_text(host, port) for host, port in self.config.places)
         return f"{self.seed} belongs to {self.config.name!r} (cluster ID {self.cluster_id or 'unknown'}, members {members})"
 
     def conflicts_with(self, other: _Reply) -> bool:
@@ -72,7 +73,7 @@ class SeedLookup:
         self._grace_s = min(_GRACE_S, timeout_s / 4)
         self._attempts: dict[tuple[str, int], Future[None]] = {}
         self._replies: list[_Reply] = []
-        self._problems = {(host, port): f"{host}:{port}: no reply in time" for host, port in url.seeds}
+        self._problems = {(host, port): f"{address_text(host, port)}: no reply in time" for host, port in url.seeds}
         self._retry_at = 0.0
         self._decide_at = inf
 
@@ -116,7 +117,7 @@ class SeedLookup:
             self._problems[host, port] = error.reason
 
     def _ask_address(self, host: str, port: int, address: str) -> None:
-        seed = f"{host}:{port}" if host == address else f"{host}:{port} at {address}"
+        seed = address_text(host, port) if host == address else f"{address_text(host, port)} at {address}"
         request, unseal = self._admin_frames.ask_for_config()
         try:
             reply = msgspec.json.decode(unseal(_exchange((address, port), request)), type=ConfigReply)
@@ -140,7 +141,7 @@ class SeedLookup:
 def _exchange(address: tuple[str, int], request: bytes) -> bytes:
     """Send a frame and return the reply, which is cut short if it is too long or too slow. Raises OSError."""
     received, deadline = b"", monotonic() + _ATTEMPT_S
-    with socket.socket() as connection:
+    with socket.socket(family_of(address[0])) as connection:
         connection.settimeout(_ATTEMPT_S)
         connection.connect(address)
         connection.sendall(with_length(request))

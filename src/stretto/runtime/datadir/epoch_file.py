@@ -10,6 +10,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
 from stretto.core.membership import HostPort, Membership
 from stretto.moved import names_of
 from stretto.runtime.datadir.files import DirectoryFiles
@@ -39,7 +40,7 @@ class LastEpoch(msgspec.Struct, frozen=True):
         """Raise ConfigurationError if joining the cluster with this ID would overwrite the data of another cluster's member."""
         host, port = self.place or place
         if cluster_id not in ("", self.membership.life.hex()) and (host, port) in self.membership.replicas:
-            reason = f"has the data of the member {host}:{port} of another cluster of this name, or from before a restore"
+            reason = f"has the data of the member {address_text(host, port)} of another cluster of this name, or from before a restore"
             raise ConfigurationError(f"{reason}; name another directory, or move this one away", file=directory)
 
     def content(self) -> bytes:

@@ -25,7 +25,7 @@ from stretto.core.config import OBSERVER
 from stretto.core.framing import PROBE_MAGIC, UNSTATED_VERSION, VERSION
 from stretto.core.node import Address
 from stretto.runtime.host.transport import Transport
-from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_to_int, text_of
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_to_int, extra_header_bytes, text_of
 from stretto.runtime.net.message_versions import VersionGuard
 from stretto.security.layout import ALL
 
@@ -129,7 +129,7 @@ class GroupProbing:
 class Path:
     """The path to a member.
 
-    `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: that of encryption.
+    `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: that of encryption and of IPv6.
     """
 
     __slots__ = ("_fewer", "_highest", "_largest_reply", "_sizes", "largest")
@@ -187,7 +187,8 @@ class Probing:
         self._settings = config.common()
         self._warn = transport.failures.warn
         others = (address for address in range(len(config.members)) if address != transport.address)
-        self.paths = {address: Path(transport.largest_datagram, transport.overhead_bytes) for address in others}
+        overhead = transport.overhead_bytes + extra_header_bytes(transport.sockets.endpoint)
+        self.paths = {address: Path(transport.largest_datagram, overhead) for address in others}
         self.replied_ns: dict[Address, int] = {}
         """When each member last answered a probe, by the monotonic clock."""
         self.group = GroupProbing(transport)

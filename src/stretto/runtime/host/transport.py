@@ -8,12 +8,12 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from stretto.core.config import ClusterConfig
+from stretto.core.config import MIN_DATAGRAM, ClusterConfig
 from stretto.core.framing import Framing, Refused, claimed_sender
 from stretto.core.node import Address, Message
 from stretto.runtime.host.encryption import Encryption
 from stretto.runtime.host.peers import Peers
-from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, random_client_address, text_of
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, extra_header_bytes, random_client_address, text_of
 from stretto.runtime.net.admin_frames import AdminFrames, AdminRequest
 from stretto.runtime.net.mmsg import BATCHED, Datagram, Send
 from stretto.runtime.net.resolver import Names
@@ -80,7 +80,8 @@ class Transport:
             self.encryption = Encryption(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
         self.overhead_bytes = 0 if self.encryption is None else self.encryption.overhead_bytes
         """The bytes that encryption adds to a frame."""
-        self.max_datagram_bytes = peers.config.limits.max_datagram_bytes - self.overhead_bytes
+        payload_bytes = max(peers.config.limits.max_datagram_bytes - extra_header_bytes(sockets.endpoint), MIN_DATAGRAM)
+        self.max_datagram_bytes = payload_bytes - self.overhead_bytes
         """The largest datagram that the configuration allows, before encryption."""
         self.address = self._own_address()
         self.framing = Framing(peers.config.digest(), self.address, message_types, self.max_datagram_bytes)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
 from stretto.core.membership import HostPort
 from stretto.runtime.admin.discovery import later_members
 from stretto.runtime.admin.member_status import MemberStatus
@@ -46,7 +47,7 @@ def with_latest_members(config: ClusterConfig, data: Iterable[Path], statuses: I
 
 def outdated(file: Path, present: ClusterConfig) -> ConfigurationError:
     """The error for a file that lacks the `present` members."""
-    members = ", ".join(f"{host}:{port}" for host, port in present.places)
+    members = ", ".join(address_text(host, port) for host, port in present.places)
     reason = f"is from before the members changed; they are {members}. Use the file that stretto member has written"
     return ConfigurationError(reason, file=file)
 

@@ -1,6 +1,6 @@
 /* Many datagrams in one system call: recvmmsg and sendmmsg for stretto.runtime.net.mmsg, which has the same functions in Python.
  *
- * A source or destination is one integer, IPv4 address << 16 | port, which avoids a tuple and a string. The calls never wait, so they
+ * A source or destination is one integer (see addresses.py), which avoids a tuple and a string. The calls never wait, so they
  * keep the interpreter's lock: releasing and acquiring it would cost as much as the calls themselves.
  */
 #define PY_SSIZE_T_CLEAN
@@ -20,6 +20,63 @@
 #define SEND_CHUNK 64 /* datagrams per sendmmsg */
 #define MAX_RECEIVE 1024
 
+typedef union {
+    struct sockaddr_in v4;
+    struct sockaddr_in6 v6;
+} SocketAddress;
+
+/* The integer of an IPv6 endpoint, in big-endian bytes. */
+typedef struct {
+    unsigned char mark; /* always 1 */
+    unsigned char address[16];
+    unsigned char port[2];
+} Ipv6Endpoint;
+
+_Static_assert(sizeof(Ipv6Endpoint) == 19, "an endpoint has no padding");
+
+static PyObject *
+endpoint_to_int(const SocketAddress *source)
+{
+    if (source->v4.sin_family != AF_INET6)
+        return PyLong_FromUnsignedLongLong((unsigned long long)ntohl(source->v4.sin_addr.s_addr) << 16 | ntohs(source->v4.sin_port));
+    Ipv6Endpoint endpoint = {.mark = 1};
+    memcpy(endpoint.address, &source->v6.sin6_addr, sizeof endpoint.address);
+    memcpy(endpoint.port, &source->v6.sin6_port, sizeof endpoint.port);
+#if PY_VERSION_HEX >= 0x030D0000
+    return PyLong_FromNativeBytes(&endpoint, sizeof endpoint, Py_ASNATIVEBYTES_BIG_ENDIAN);
+#else
+    return _PyLong_FromByteArray((unsigned char *)&endpoint, sizeof endpoint, 0, 1);
+#endif
+}
+
+/* Fill a zeroed socket address from an int. Returns the size of the address; 0 if the int is not an endpoint. */
+static socklen_t
+endpoint_of(PyObject *number, SocketAddress *destination)
+{
+    int overflow;
+    unsigned long long address = (unsigned long long)PyLong_AsLongLongAndOverflow(number, &overflow);
+    if (!overflow) {
+        destination->v4.sin_family = AF_INET;
+        destination->v4.sin_addr.s_addr = htonl((uint32_t)(address >> 16));
+        destination->v4.sin_port = htons((uint16_t)address);
+        return address >> 48 ? 0 : sizeof destination->v4;
+    }
+    Ipv6Endpoint endpoint;
+#if PY_VERSION_HEX >= 0x030D0000
+    int fits = PyLong_AsNativeBytes(number, &endpoint, sizeof endpoint, Py_ASNATIVEBYTES_BIG_ENDIAN) == (Py_ssize_t)sizeof endpoint;
+#else
+    int fits = _PyLong_AsByteArray((PyLongObject *)number, (unsigned char *)&endpoint, sizeof endpoint, 0, 1) == 0;
+#endif
+    if (!fits || endpoint.mark != 1) {
+        PyErr_Clear();
+        return 0;
+    }
+    destination->v6.sin6_family = AF_INET6;
+    memcpy(&destination->v6.sin6_addr, endpoint.address, sizeof endpoint.address);
+    memcpy(&destination->v6.sin6_port, endpoint.port, sizeof endpoint.port);
+    return sizeof destination->v6;
+}
+
 /* Receiver: a socket and the buffers for one recvmmsg. */
 
 typedef struct {
@@ -30,7 +87,7 @@ typedef struct {
     char *space;
     struct mmsghdr *headers;
     struct iovec *parts;
-    struct sockaddr_in *sources;
+    SocketAddress *sources;
     unsigned long long total; /* how many datagrams have come so far */
 } Receiver;
 
@@ -65,7 +122,7 @@ Receiver_init(Receiver *self, PyObject *args, PyObject *kwargs)
         self->headers[i].msg_hdr.msg_iov = &self->parts[i];
         self->headers[i].msg_hdr.msg_iovlen = 1;
         self->headers[i].msg_hdr.msg_name = &self->sources[i];
-        self->headers[i].msg_hdr.msg_namelen = sizeof(struct sockaddr_in);
+        self->headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
     }
     self->slots = slots;
     self->socket = Py_NewRef(socket);
@@ -86,10 +143,9 @@ Receiver_dealloc(Receiver *self)
 }
 
 static PyObject *
-datagram(const struct mmsghdr *header, const struct sockaddr_in *source)
+datagram(const struct mmsghdr *header, const SocketAddress *source)
 {
-    unsigned long long address = (unsigned long long)ntohl(source->sin_addr.s_addr) << 16 | ntohs(source->sin_port);
-    PyObject *number = PyLong_FromUnsignedLongLong(address);
+    PyObject *number = endpoint_to_int(source);
     PyObject *data = PyBytes_FromStringAndSize(header->msg_hdr.msg_iov->iov_base, header->msg_len);
     PyObject *pair = number && data ? PyTuple_Pack(2, number, data) : NULL;
     Py_XDECREF(number);
@@ -110,7 +166,7 @@ Receiver_receive(Receiver *self, PyObject *Py_UNUSED(ignored))
     if ((fd = PyObject_AsFileDescriptor(self->socket)) < 0)
         return NULL;
     for (unsigned int i = 0; i < self->used; i++)
-        self->headers[i].msg_hdr.msg_namelen = sizeof(struct sockaddr_in);
+        self->headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
     received = recvmmsg(fd, self->headers, self->slots, MSG_DONTWAIT, NULL);
     self->used = received > 0 ? (unsigned int)received : 0;
     if (received < 0) {
@@ -162,30 +218,20 @@ static PyType_Spec Receiver_spec = {
 
 /* Fill one slot from an item (destination, bytes). 1: filled, *held owns a reference; 0: invalid address; -1: not such an item. */
 static int
-prepare(PyObject *item, struct mmsghdr *header, struct iovec *part, struct sockaddr_in *destination, PyObject **held)
+prepare(PyObject *item, struct mmsghdr *header, struct iovec *part, SocketAddress *destination, PyObject **held)
 {
     PyObject *data;
-    unsigned long long address;
 
     if (!PyTuple_Check(item) || PyTuple_GET_SIZE(item) != 2 || !PyLong_Check(PyTuple_GET_ITEM(item, 0)) ||
         !PyBytes_Check(data = PyTuple_GET_ITEM(item, 1))) {
         PyErr_SetString(PyExc_TypeError, "a datagram is a tuple (destination: int, data: bytes)");
         return -1;
     }
-    address = PyLong_AsUnsignedLongLong(PyTuple_GET_ITEM(item, 0));
-    if (PyErr_Occurred()) {
-        PyErr_Clear();
+    if ((header->msg_hdr.msg_namelen = endpoint_of(PyTuple_GET_ITEM(item, 0), destination)) == 0)
         return 0;
-    }
-    if (address >> 48)
-        return 0;
-    destination->sin_family = AF_INET;
-    destination->sin_addr.s_addr = htonl((uint32_t)(address >> 16));
-    destination->sin_port = htons((uint16_t)address);
     part->iov_base = PyBytes_AS_STRING(data);
     part->iov_len = (size_t)PyBytes_GET_SIZE(data);
     header->msg_hdr.msg_name = destination;
-    header->msg_hdr.msg_namelen = sizeof *destination;
     header->msg_hdr.msg_iov = part;
     header->msg_hdr.msg_iovlen = 1;
     *held = Py_NewRef(data);
@@ -214,7 +260,7 @@ send_many(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
 {
     struct mmsghdr headers[SEND_CHUNK];
     struct iovec parts[SEND_CHUNK];
-    struct sockaddr_in destinations[SEND_CHUNK];
+    SocketAddress destinations[SEND_CHUNK];
     PyObject *held[SEND_CHUNK];
     Py_ssize_t next = 0;
     unsigned long taken = 0;

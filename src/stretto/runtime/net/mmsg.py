@@ -1,6 +1,6 @@
 """Many datagrams per call: by `recvmmsg` and `sendmmsg` if the C extension was built, otherwise one at a time.
 
-Sources and destinations are integers, IPv4 address << 16 | port. Both forms behave alike; `BATCHED` says which one is in use.
+Sources and destinations are the integers of `stretto.runtime.net.addresses`. Both forms behave alike; `BATCHED` says which one is in use.
 """
 
 from __future__ import annotations

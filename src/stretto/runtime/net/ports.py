@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
+from array import array
 from collections import deque
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import randrange
 from time import sleep
 
+from stretto.runtime.net.addresses import family_of, listening_family
+
 _PROC = Path("/proc")
 _TABLES = ("udp", "udp6", "tcp", "tcp6")
-_ALL_ADDRESSES = {"0" * 8, "0" * 32}
+_IPV6_WILDCARD = "0" * 32
 _LISTENS = "0A"
 """The state of a TCP socket that listens."""
 
@@ -24,19 +26,20 @@ _CHECKS, _CHECK_INTERVAL_S = 20, 0.05
 
 
 def free_ports(host: str, count: int) -> list[int]:
-    """Return free UDP and TCP ports of a local IPv4 address. The port after each is free too, for HTTP.
+    """Return free UDP and TCP ports of a local IP address. The port after each is free too, for HTTP.
 
     The ports lie below the kernel's ephemeral range, so no other socket is given the port of a member that is down. Other processes that
     call this get different ports, as long as this process runs and has not reserved many more.
     """
     first_given = int((_PROC / "sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
+    family = listening_family(host)
     ports: list[int] = []
     with ExitStack() as opened:
         while len(ports) < count:
             port = randrange(_FIRST_PORT, max(first_given, 2 * _FIRST_PORT))
             with suppress(OSError):
                 for kind, needed in ((socket.SOCK_STREAM, port), (socket.SOCK_DGRAM, port), (socket.SOCK_STREAM, port + 1)):
-                    opened.enter_context(socket.socket(socket.AF_INET, kind)).bind((host, needed))
+                    opened.enter_context(socket.socket(family, kind)).bind((host, needed))
                 _reserve(port)
                 _reserve(port + 1)
                 ports.append(port)
@@ -60,7 +63,7 @@ def _reserve(port: int) -> None:
 
 
 def user_of(host: str, port: int) -> str | None:
-    """The program that keeps a replica from listening on this port of a local IPv4 address, in words. None if there is none.
+    """The program that keeps a replica from listening on this port of a local IP address, in words. None if there is none.
 
     The process and its directory are known if they belong to the same user, or to anyone if this is root.
     """
@@ -76,7 +79,8 @@ def user_of(host: str, port: int) -> str | None:
 
 def _socket_at(host: str, port: int) -> str | None:
     """The socket that has this port, by its inode."""
-    addresses = _ALL_ADDRESSES | {f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}"}
+    own = "".join(f"{word:08X}" for word in array("I", socket.inet_pton(family_of(host), host)))  # words in the machine's byte order
+    addresses = {own, "0" * len(own), _IPV6_WILDCARD}
     for table in _TABLES:
         file = _PROC / "net" / table
         for line in file.read_text(encoding="ascii").splitlines()[1:] if file.exists() else ():

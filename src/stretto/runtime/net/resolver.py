@@ -2,6 +2,9 @@
 
 A name may get another address at any time, and a lookup may hang for a minute. So each lookup has its own thread, callers wait only
 briefly, and the last answer counts until the next one.
+
+A node's socket has one version of IP, but names can resolve to either. One wrong DNS record must not stop the other members, so the version
+of most members counts, and a member with the other one is treated as not found.
 """
 
 from __future__ import annotations
@@ -12,17 +15,18 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from stretto.core.config import ClusterConfig, Member, is_ipv4, load_config
+from stretto.core.config import ClusterConfig, Member, is_ip, load_config
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import ONE_IP_VERSION, address_text
 from stretto.core.node import Address
-from stretto.runtime.net.addresses import addresses_of, endpoint_to_int
+from stretto.runtime.net.addresses import addresses_of, endpoint_to_int, family_of
 
 LOOKUP_TIMEOUT_S = 1.0
 """The time for which a node that starts waits for names that it can do without, in seconds."""
 
 
 class Names:
-    """The endpoints of all members of `config`. Those whose host is an IPv4 address are known at once.
+    """The endpoints of all members of `config`. Those whose host is an IP address are known at once.
 
     `file`: the configuration file. If it is given, hosts that are edited there are adopted, unless that would cut off the member `own`, in
     whose process this runs. `previous`: the names before a change of members. Its answers for members that stay still count.
@@ -44,23 +48,39 @@ class Names:
         self._take(config.members)
 
     def _take(self, members: Sequence[Member]) -> None:
-        self._addresses |= {member.host: member.host for member in members if is_ipv4(member.host)}
-        self._names = {member.host for member in members if not is_ipv4(member.host)}
+        self._addresses |= {member.host: member.host for member in members if is_ip(member.host)}
+        self._names = {member.host for member in members if not is_ip(member.host)}
         self.members = members
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        """The family of most members that have been found; IPv4 in a tie."""
+        families = [family_of(self._addresses[member.host]) for member in self.members if member.host in self._addresses]
+        return max((socket.AF_INET, socket.AF_INET6), key=families.count)
+
+    def mismatch(self, host: str, ip_address: str) -> str:
+        """Why a host with this address cannot exchange datagrams with the members; empty if it can."""
+        family = self.family
+        if family_of(ip_address) == family or not self._addresses:
+            return ""
+        ours, theirs = ("IPv4", "IPv6") if family == socket.AF_INET else ("IPv6", "IPv4")
+        what = f"{host} is" if host == ip_address else f"{host!r} resolves to {ip_address},"
+        return f"{what} an {theirs} address, but the cluster uses {ours}; {ONE_IP_VERSION}"
 
     def known(self) -> dict[Address, int]:
         """The endpoints of the members that have been found, by their addresses."""
-        found = self._addresses
+        found, family = self._addresses, self.family
         return {
             address: endpoint_to_int((found[member.host], member.port))
             for address, member in enumerate(self.members)
-            if member.host in found
+            if member.host in found and family_of(found[member.host]) == family
         }
 
     def problems(self) -> dict[Address, str]:
         """Why members have not been found by the last lookup, by their addresses. An earlier answer still counts."""
-        slow = "has no IPv4 address yet: the DNS lookup is slow"
+        slow = "has no IP address yet: the DNS lookup is slow"
         found = {name: f"{name!r} {slow}" for name in self._names - self._addresses.keys()} | self._problems
+        found |= {host: reason for host, address in self._addresses.copy().items() if (reason := self.mismatch(host, address))}
         return {address: found[member.host] for address, member in enumerate(self.members) if member.host in found}
 
     def look_up(self) -> None:
@@ -85,8 +105,10 @@ class Names:
         except ConfigurationError as error:
             found, problem = [], error.reason
         except MemoryError:  # the name would count as being looked up for ever
-            found, problem = [], f"{name!r} has no IPv4 address yet: there was no memory for its lookup"
+            found, problem = [], f"{name!r} has no IP address yet: there was no memory for its lookup"
         with self._ended:
+            if found and name in self._addresses and self.family == socket.AF_INET:  # a name may lack its IPv4 address for a while
+                problem = self.mismatch(name, found[0])
             if problem:
                 self._problems[name] = problem
             else:
@@ -124,9 +146,9 @@ class Names:
                 return f"{config.name_of(address)} has the address of {config.name_of(self.members.index(member))}, and order matters"
         own, previous = config.members[self._own], self.members[self._own]
         try:
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
+            with socket.socket(self.family, socket.SOCK_DGRAM) as trial:
                 if own != previous:
                     trial.bind((own.host, 0 if own.port == previous.port else own.port))
         except (OSError, TypeError) as error:  # the latter for a name that cannot be encoded
-            return f"this member cannot listen at {own.host}:{own.port} ({getattr(error, 'strerror', None) or error})"
+            return f"this member cannot listen at {address_text(own.host, own.port)} ({getattr(error, 'strerror', None) or error})"
         return ""

@@ -10,9 +10,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from time import sleep
 
-from stretto.core.config import ClusterConfig, Multicast
+from stretto.core.config import ClusterConfig, Multicast, check_multicast_host, is_ip
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.net.addresses import check_address, endpoint_of, endpoint_to_int, is_loopback
+from stretto.core.hosts import address_text
+from stretto.runtime.net.addresses import (
+    addresses_of,
+    check_address,
+    endpoint_of,
+    endpoint_to_int,
+    family_of,
+    is_loopback,
+    listening_family,
+)
 from stretto.runtime.net.resolver import Names
 
 _BUFFER_BYTES = 4 << 20
@@ -46,10 +55,22 @@ def await_network(attempt: Callable[[], object], report: Callable[[str], object]
 def check_is_ours(host: str, key: str) -> None:
     """Raise NetworkMissing if this machine does not have the address that `key` names, so that no server can listen there."""
     try:
-        socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        socket.create_server((host, 0), family=listening_family(host)).close()
     except OSError as error:
         if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
             raise NetworkMissing(f"{host} is not an address of this machine", key=key) from None
+
+
+def check_ip_version(config: ClusterConfig, hosts: Collection[str]) -> None:
+    """Raise NetworkMissing if one of the hosts has another version of IP than the members. Names that do not resolve pass."""
+    names = _looked_up(Names(config), range(config.n))
+    for host in hosts:
+        try:
+            ip_address = addresses_of(host)[0]
+        except ConfigurationError:
+            continue
+        if reason := names.mismatch(host, ip_address):
+            raise NetworkMissing(reason)
 
 
 @dataclass
@@ -97,8 +118,8 @@ def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> N
     host, port = endpoint_of(_own_endpoint(config, address, names))
     opened: list[socket.socket] = []
     try:
-        datagrams = _datagram_socket(opened)
-        streams = _stream_socket(opened)
+        datagrams = _datagram_socket(opened, family_of(host))
+        streams = _stream_socket(opened, family_of(host))
         _bind_member(datagrams, host, port, key)
         _bind_member(streams, host, port, key)
         _check_keys(config, host)
@@ -131,7 +152,7 @@ def _open_client_sockets(config: ClusterConfig, names: Names) -> NodeSockets:
     _check_keys(config, host)
     opened: list[socket.socket] = []
     try:
-        datagrams = _datagram_socket(opened)
+        datagrams = _datagram_socket(opened, family_of(host))
         datagrams.bind((host, 0))
         if config.multicast is not None:
             _send_multicast_from(datagrams, config.multicast, host)
@@ -169,7 +190,7 @@ def reopen_sockets(config: ClusterConfig, sockets: NodeSockets) -> NodeSockets:
     """
     opened: list[socket.socket] = []
     try:
-        datagrams = _datagram_socket(opened)
+        datagrams = _datagram_socket(opened, sockets.datagrams.family)
         for sock in (sockets.datagrams, datagrams):  # both have the endpoint for a moment
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         datagrams.bind(sockets.datagrams.getsockname())
@@ -232,8 +253,17 @@ def _own_endpoint(config: ClusterConfig, address: int, names: Names) -> int:
     return known[address]
 
 
-def _datagram_socket(opened: list[socket.socket]) -> socket.socket:
-    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+def _new_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
+    try:
+        return socket.socket(family, kind)
+    except OSError as error:
+        if error.errno == errno.EAFNOSUPPORT and family == socket.AF_INET6:
+            raise NetworkMissing("this machine has no IPv6; enable it, or give the members IPv4 addresses", key="replicas") from None
+        raise
+
+
+def _datagram_socket(opened: list[socket.socket], family: socket.AddressFamily) -> socket.socket:
+    sock = _new_socket(family, socket.SOCK_DGRAM)
     opened.append(sock)
     sock.setblocking(False)
     for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
@@ -241,8 +271,8 @@ def _datagram_socket(opened: list[socket.socket]) -> socket.socket:
     return sock
 
 
-def _stream_socket(opened: list[socket.socket]) -> socket.socket:
-    sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+def _stream_socket(opened: list[socket.socket], family: socket.AddressFamily) -> socket.socket:
+    sock = _new_socket(family, socket.SOCK_STREAM)
     opened.append(sock)
     sock.setblocking(False)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so that a restarted replica does not have to wait for old connections
@@ -262,10 +292,11 @@ def _bind_member(sock: socket.socket, host: str, port: int, key: str) -> None:
             raise NetworkMissing(reason, key=f"{key}.host") from None
         if error.errno == errno.EACCES:
             raise ConfigurationError(f"{kind} port {port} needs privileges; configure one above 1023", key=f"{key}.port") from None
-        raise ConfigurationError(f"cannot listen on {host}:{port}: {error.strerror}", key=key) from None
+        raise ConfigurationError(f"cannot listen on {address_text(host, port)}: {error.strerror}", key=key) from None
 
 
 def _send_multicast_from(sock: socket.socket, multicast: Multicast, host: str) -> None:
+    check_multicast_host(host)
     interface = multicast.interface or host
     try:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface))
@@ -283,7 +314,7 @@ def _send_multicast_from(sock: socket.socket, multicast: Multicast, host: str) -
 
 
 def _open_group(multicast: Multicast, host: str, opened: list[socket.socket]) -> socket.socket:
-    sock = _datagram_socket(opened)
+    sock = _datagram_socket(opened, socket.AF_INET)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # all replicas of one machine receive from the group
     try:
         sock.bind((multicast.group, multicast.port))
@@ -317,13 +348,15 @@ def _local_host_towards(config: ClusterConfig, names: Names) -> str:
     error = None if known else NetworkMissing(names.problems()[0], key=f"{config.name_of(0)}.host")
     for replica, endpoint in sorted(known.items(), key=lambda item: is_loopback(item[1])):  # a loopback address reaches no other machine
         host = endpoint_of(endpoint)
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        with _new_socket(family_of(host[0]), socket.SOCK_DGRAM) as probe:
             try:
                 probe.connect(host)
             except OSError as problem:
                 reason = f"there is no route to {host[0]}: {problem.strerror}"
-                error = error or NetworkMissing(reason, key=f"{config.name_of(replica)}.host")
             else:
-                return str(probe.getsockname()[0])
+                if is_ip(local := str(probe.getsockname()[0])):
+                    return local
+                reason = f"this machine has only the link-local address {local} towards {host[0]}; it needs a global or unique local one"
+        error = error or NetworkMissing(reason, key=f"{config.name_of(replica)}.host")
     assert error is not None
     raise error

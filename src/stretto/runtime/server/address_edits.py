@@ -12,8 +12,9 @@ from pathlib import Path
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, is_ipv4
+from stretto.core.config import ClusterConfig, is_ip
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
 from stretto.core.membership import HostPort, Membership
 from stretto.runtime.admin.discovery import served_cluster_id
 from stretto.runtime.admin.metrics import status_or_silent
@@ -58,7 +59,7 @@ def present_config(config: ClusterConfig, host_port: HostPort, known: LastEpoch,
         and (index := config.places.index(host_port)) != (owner := named.index(known.place))
     ):
         host, port = config.places[owner]
-        raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, but this is replica {index}", file=data)
+        raise ConfigurationError(f"has the data of replica {owner}, at {address_text(host, port)}, but this is replica {index}", file=data)
     return config
 
 
@@ -69,12 +70,12 @@ def refuse_previous_address(config: ClusterConfig, host_port: HostPort, membersh
     """
     if not config.keys or host_port not in membership.replicas:
         return
-    index, own = config.places.index(host_port), f"{host_port[0]}:{host_port[1]}"
+    index, own = config.places.index(host_port), address_text(*host_port)
     others = [other for other in range(config.n) if other != index]
     for status in side_by_side(lambda other: status_or_silent(config, other, _TIMEOUT_S), others):
         if index >= len(status.places) or status.membership != membership:
             continue
-        if not is_ipv4(host_port[0]) and status.places[index] == own:  # a name may resolve to a previous address for a while
+        if not is_ip(host_port[0]) and status.places[index] == own:  # a name may resolve to a previous address for a while
             continue
         listed = status.listed_endpoints.get(str(index))
         if listed not in (None, text_of(member_endpoint(config, index))):

@@ -21,6 +21,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig, Epoch, Member
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
 from stretto.core.membership import HostPort, Membership
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.config_file import read_last_config
@@ -88,7 +89,7 @@ def check_owner(incarnation: int, membership: Membership, host_port: HostPort, d
     """Raise ConfigurationError unless the member at `host_port` has this incarnation. For data that does not record its own address."""
     if membership.incarnations[membership.replicas.index(host_port)] != incarnation:
         raise ConfigurationError(
-            f"does not hold the latest data of the member {host_port[0]}:{host_port[1]}: check --at and --data, or move the directory away"
+            f"does not hold the latest data of the member {address_text(*host_port)}: check --at and --data, or move the directory away"
             " to recover from the others",
             file=data,
         )
