@@ -1,4 +1,4 @@
-"""The calls of `check_service`, and a subprocess that repeats them with a different hash seed."""
+"""The calls of `check_service`, and a subprocess that repeats them with a different hash seed and time zone."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import inspect
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from tempfile import TemporaryFile
@@ -39,7 +40,7 @@ _SHOWN_BYTES = 20_000
 
 
 class OtherProcess:
-    """A process with another hash seed that executes operations on a fresh instance of the service each time."""
+    """A process with another hash seed and time zone that executes operations on a fresh instance of the service each time."""
 
     def __init__(self, service_class: type[Service]) -> None:
         if "<locals>" in service_class.__qualname__:
@@ -50,7 +51,9 @@ class OtherProcess:
 
     def __enter__(self) -> OtherProcess:
         seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
-        environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
+        # Half a day away, so that dates often differ too. A POSIX zone needs no database, and counts westwards.
+        zone = "WST+11:30" if time.localtime().tm_gmtoff >= 0 else "EST-11:30"
+        environment = os.environ | {"PYTHONHASHSEED": seed, "TZ": zone, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
         module, name = _home_of(self._class)
         names = [module.__name__, inspect.getfile(module), name]
         self._output = TemporaryFile()  # a pipe would fill, and then block a service that prints

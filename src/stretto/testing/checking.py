@@ -43,7 +43,7 @@ def check_service(
     - every operation ends, and returns a value of its annotated type, or raises an ApplicationError and no other exception;
     - undoing gives the state before, at every depth;
     - equal operations give equal results and states: after undo, on an instance that executed and undid other operations before, on an
-      instance restored from a snapshot, on a deeper stack, and in a process with another hash seed;
+      instance restored from a snapshot, on a deeper stack, and in a process with another hash seed and time zone;
     - queries change nothing.
 
     Timers fire between the operations and after them, and their methods are checked likewise.
@@ -208,8 +208,8 @@ class _Trial:
         self._check_restored(newest(self._class))
         results, last = other.execute(self._operations)
         for position, result in enumerate(results):
-            self._check_result(position, result, "in a process with another hash seed")
-        self._require(last == self._snapshots[-1], len(results), "leaves another state in a process with another hash seed")
+            self._check_result(position, result, "in a process with another hash seed and time zone")
+        self._require(last == self._snapshots[-1], len(results), "leaves another state in a process with another hash seed and time zone")
 
     def _execute_first(self, machine: ServiceMachine) -> list[Undo]:
         undos = []
