@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from stretto.core.errors import ClusterUnavailable, StrettoError
+from stretto.core.hosts import address_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -98,7 +99,7 @@ async def copy_state(
         preparation, idle_polls = _Preparation(config, sources), 0
         while not ended.done():
             if idle_polls == _POLLS:
-                asked = ", ".join("{}:{}".format(*config.places[index]) for index in sources)
+                asked = ", ".join(address_text(*config.places[index]) for index in sources)
                 raise ClusterUnavailable(f"no data has come from {asked} for {_TIMEOUT_SECONDS:g} seconds; nothing was written")
             size = writer.size
             await asyncio.wait({ended}, timeout=_TIMEOUT_SECONDS / _POLLS)

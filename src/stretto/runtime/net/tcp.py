@@ -27,7 +27,7 @@ from typing import Any, Protocol, cast
 from stretto.core.framing import HEADER_BYTES, MAGIC, VERSION
 from stretto.core.memory import MemoryBudget
 from stretto.core.node import Address, Message
-from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, endpoint_to_int
+from stretto.runtime.net.addresses import endpoint_of, endpoint_to_int, family_of, is_client
 from stretto.runtime.net.admin_frames import AdminFrames
 from stretto.runtime.net.listener import Accepting, allowed_connections, keep_alive
 from stretto.runtime.net.send_queue import LENGTH_BYTES as LENGTH_BYTES
@@ -103,7 +103,7 @@ class StreamOwner(Protocol):
 class Streams:
     """All TCP connections of one node. A *destination* is the endpoint of a member or the address of a client; their ranges are disjoint.
 
-    Parameters: `host`, the local IPv4 address; `listener`, None for a client; `prefixes`, with one of which each frame of this cluster
+    Parameters: `host`, the local IP address; `listener`, None for a client; `prefixes`, with one of which each frame of this cluster
     begins; `max_bytes`, the size of the largest frame; `owner`, whose callbacks are called.
     """
 
@@ -201,7 +201,7 @@ class Streams:
         budget = self.memory.retention_bytes
         peer, is_full = self.peers.get(destination), self.queued_bytes >= min(_ALL_QUEUED_BYTES, 2 * budget)
         if peer is None:
-            has_capacity = destination < FIRST_CLIENT or len(self.peers) < _MAX_PEERS
+            has_capacity = not is_client(destination) or len(self.peers) < _MAX_PEERS
         elif peer.queue.is_in_flight(message):
             self.counters["repeated"] += 1
             return False
@@ -225,7 +225,7 @@ class Streams:
 
     def _peer(self, destination: int) -> _Peer:
         if destination not in self.peers:
-            self.peers[destination] = _Member(self, destination) if destination < FIRST_CLIENT else _Client(self, destination)
+            self.peers[destination] = _Client(self, destination) if is_client(destination) else _Member(self, destination)
         return self.peers[destination]
 
     def identify(self, connection: Connection, client: Address) -> None:
@@ -271,7 +271,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, streams: Streams, peer: _Peer | None = None) -> None:
         self.peer = peer
         self.host = 0
-        """The IPv4 address of the other end."""
+        """The IP address of the other end."""
         self._streams = streams
         self._buffer = bytearray()
         self._used_at = streams.loop.time()
@@ -460,7 +460,7 @@ class _Member(_Peer):
     async def _connect(self) -> None:
         streams, sock = self._streams, None
         try:
-            sock = socket.socket()
+            sock = socket.socket(family_of(streams.host))
             sock.setblocking(False)
             keep_alive(sock)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, streams.largest_segment)

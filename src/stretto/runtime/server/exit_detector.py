@@ -20,7 +20,7 @@ from stretto.core.config import Member
 from stretto.core.membership import HostPort
 from stretto.core.node import Address, Ended
 from stretto.runtime.host.node_host import NodeHost
-from stretto.runtime.net.addresses import endpoint_of
+from stretto.runtime.net.addresses import endpoint_of, family_of
 
 _CONNECT_S = 0.25
 """The longest wait for a connection, in seconds."""
@@ -68,12 +68,13 @@ class ExitWatch:
         endpoint = self._endpoint()
         if endpoint is None:
             raise OSError("the member has no address")
-        with socket.socket() as sock, suppress(ConnectionResetError):
+        host, port = endpoint_of(endpoint)
+        with socket.socket(family_of(host)) as sock, suppress(ConnectionResetError):
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # its port may be that of a member here that is about to start
             async with asyncio.timeout(_CONNECT_S):
-                await loop.sock_connect(sock, endpoint_of(endpoint))
-            if sock.getsockname() == endpoint_of(endpoint):  # the kernel has connected it to itself, so the port was free
+                await loop.sock_connect(sock, (host, port))
+            if sock.getsockname()[:2] == (host, port):  # the kernel has connected it to itself, so the port was free
                 raise ConnectionRefusedError
             self._was_open, self.has_ended = True, False
             try:
