@@ -76,7 +76,8 @@ def is_being_written(pid: int, data: Path) -> bool:
         for descriptor in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(FileNotFoundError):  # it was closed meanwhile
                 opened.add(str(descriptor.readlink()))
-        _, *rows = Path(f"/proc/{pid}/net/udp").read_text(encoding="ascii").splitlines()
+        tables = [Path(f"/proc/{pid}/net/{name}") for name in ("udp", "udp6")]
+        rows = [row for table in tables if table.exists() for row in table.read_text(encoding="ascii").splitlines()[1:]]
     except OSError:
         return os.path.exists(data / _MARKER)
     has_port = any(f"socket:[{row.split()[_INODE_COLUMN]}]" in opened for row in rows)
