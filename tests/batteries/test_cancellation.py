@@ -98,6 +98,62 @@ def test_close_waits_for_the_release_of_another_task():
     assert stretto.connect(target).call(Locks.lock_holders, "report")[0] == []
 
 
+@pytest.mark.parametrize("groups", [0, 3])
+@pytest.mark.parametrize("take_it", [hold_async, take_async])
+def test_close_right_after_cancel_leaves_no_lease(monkeypatch, take_it, groups):
+    """The task may still be acquiring, and its cancellation may have to pass through task groups."""
+    monkeypatch.setattr(cleanups, "_CLOSE_TIMEOUT_S", 60)
+    target = EmbeddedCluster(Both)
+    service = stretto.connect(target).service(Both)
+
+    async def cancel_after(iterations):
+        name, entered = str(iterations), asyncio.Event()
+
+        async def work(depth):
+            if depth:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(work(depth - 1))
+                return
+            async with take_it(cluster, name, LEASE_S):
+                entered.set()
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    await asyncio.sleep(0.01)
+
+        service.put_job(name, b"")
+        async with stretto.connect_async(target) as cluster:
+            task = asyncio.create_task(work(groups))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            task.cancel()
+        target.advance(2)
+        assert service.lock_holders(name)[0] == [], iterations
+        assert service.finish_job((job := service.take_job(name, 1_000)).number, job.attempt)
+        return entered.is_set()
+
+    assert next(iterations for iterations in count() if asyncio.run(cancel_after(iterations))) > 1
+
+
+def test_close_waits_neither_for_its_own_block_nor_for_a_holder_that_goes_on(monkeypatch):
+    monkeypatch.setattr(cleanups, "_CLOSE_TIMEOUT_S", LEASE_S)
+
+    async def close_when_cancelled(cluster):
+        async with hold_async(cluster, "inner", LEASE_S):
+            asyncio.current_task().cancel()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await cluster.close()
+
+    async def main():
+        async with stretto.connect_async(Locks) as cluster, hold_async(cluster=cluster, name="outer", ttl=LEASE_S):
+            done, _ = await asyncio.wait([asyncio.create_task(close_when_cancelled(cluster))], timeout=60)
+            assert done
+
+    asyncio.run(main())
+
+
 def test_close_gives_up_on_a_cleanup_without_a_reply(monkeypatch):
     monkeypatch.setattr(cleanups, "_CLOSE_TIMEOUT_S", 0.01)
 

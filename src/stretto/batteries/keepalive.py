@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import (
     AsyncContextDecorator,
     ContextDecorator,
+    ExitStack,
     _AsyncGeneratorContextManager,
     _GeneratorContextManager,
     asynccontextmanager,
@@ -26,7 +27,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 from stretto.batteries.lease_calls import RETRY_S, AsyncGrant, Grant
 from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
-from stretto.client.cleanups import start_cleanup
+from stretto.client.cleanups import holding, start_cleanup
 from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
@@ -188,11 +189,19 @@ def block(generator: Callable[P, Iterator[T]]) -> Callable[P, Block[T]]:
 
 
 class AsyncBlock(_AsyncGeneratorContextManager[T]):
-    """An asynchronous generator-based context manager that explains a second entry."""
+    """An asynchronous generator-based context manager that is `holding` a lease of its first argument, and explains a second entry."""
 
     async def __aenter__(self) -> T:
         _enter_once(self)
-        return await super().__aenter__()
+        with ExitStack() as stack:
+            stack.enter_context(holding(self.args[0] if self.args else self.kwds["cluster"]))
+            entered = await super().__aenter__()
+            self._holding = stack.pop_all()
+        return entered
+
+    async def __aexit__(self, *exception: Any) -> bool | None:
+        with self._holding:
+            return await super().__aexit__(*exception)
 
 
 def async_block(generator: Callable[P, AsyncIterator[T]]) -> Callable[P, AsyncBlock[T]]:

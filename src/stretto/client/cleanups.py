@@ -11,8 +11,14 @@ from stretto.client.connection import running_loop
 
 _CLOSE_TIMEOUT_S = 1.0
 
+_PROPAGATION_ITERATIONS = 32
+"""The loop iterations that a cancellation gets to reach a holder. Each task group or `wait_for` on its way takes a few."""
+
 _pending: dict[asyncio.Future[None], object] = {}
 """The cluster of each cleanup. This also keeps the tasks alive, to which an event loop refers only weakly."""
+
+_holders: dict[asyncio.Future[None], tuple[object, asyncio.Task[Any]]] = {}
+"""The cluster and the task of each `holding` block, by the future of its end."""
 
 
 def start_cleanup(cluster: object, work: Coroutine[Any, Any, None]) -> None:
@@ -34,14 +40,47 @@ def cleaning_up(cluster: object) -> Iterator[None]:
         done.set_result(None)
 
 
-def cleanups_of(cluster: object) -> list[asyncio.Future[None]]:
-    """The cluster's unfinished cleanups in the running event loop."""
+@contextmanager
+def holding(cluster: object) -> Iterator[None]:
+    """Mark a block that takes, holds and gives back a lock or job.
+
+    `Task.cancel` only requests a cancellation, so a `close` right after it would find no cleanup yet. The whole block therefore counts
+    as one from that request on.
+    """
+    done = asyncio.get_running_loop().create_future()
+    try:
+        if (task := asyncio.current_task()) is not None:
+            _holders[done] = cluster, task
+        yield
+    finally:
+        _holders.pop(done, None)
+        done.set_result(None)
+
+
+def start_waiting(cluster: object) -> asyncio.Task[None] | None:
+    """Start a task that waits for the cluster's cleanups in the running event loop, for at most a second. None if there can be none."""
+    if (loop := running_loop()) is None:
+        return None
+    holders = {
+        done: task
+        for done, (owner, task) in _holders.copy().items()
+        if owner is cluster and done.get_loop() is loop and task is not asyncio.current_task()  # the caller would wait for itself
+    }
+    return loop.create_task(_wait(cluster, holders)) if holders or _cleanups_of(cluster) else None
+
+
+def _cleanups_of(cluster: object) -> list[asyncio.Future[None]]:
     return [each for each, owner in _pending.copy().items() if owner is cluster and each.get_loop() is running_loop()]
 
 
-async def wait_for_cleanups(cluster: object) -> None:
-    """Wait until the cluster has no cleanups, for at most a second. One may start another."""
+async def _wait(cluster: object, holders: dict[asyncio.Future[None], asyncio.Task[Any]]) -> None:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _CLOSE_TIMEOUT_S
-    while (pending := cleanups_of(cluster)) and loop.time() < deadline:
+    for _ in range(_PROPAGATION_ITERATIONS if holders else 0):
+        if loop.time() < deadline:
+            await asyncio.sleep(0)
+    while loop.time() < deadline:  # one cleanup may start another
+        cancelled = [end for end, task in holders.items() if task.cancelling() and not end.done()]
+        if not (pending := cancelled + _cleanups_of(cluster)):
+            return
         await asyncio.wait(pending, timeout=deadline - loop.time())
