@@ -22,6 +22,7 @@ import msgspec
 from stretto.core.errors import ConfigurationError
 from stretto.core.text_files import escape_controls
 from stretto.runtime.system.error_policy import Failures
+from stretto.runtime.system.log_routing import routing_to
 from stretto.runtime.system.permissions import open_private
 
 _MAX_LINES = 10_000
@@ -78,11 +79,11 @@ class LogThread(logging.Handler):
         """Open the file again now. Never waits, so a signal handler may call it."""
         self._lines.put("")
 
-    def close(self) -> None:
-        """Flush the queued lines, with a timeout."""
+    def stop(self) -> None:
+        """Flush the queued lines, with a timeout. `close` must not do this: a service's `dictConfig` closes every handler."""
         self._lines.put(None)
         self._thread.join(_TIMEOUT_S)
-        super().close()
+        self.close()
 
     def _lose(self) -> None:
         assert self.lock is not None
@@ -171,12 +172,10 @@ def logging_to(
     file: str | Path | None, formatter: logging.Formatter | None = None, failures: Failures | None = None
 ) -> Iterator[LogThread]:
     """While the context lasts, append this process's log to `file` or standard error; see `LogThread`. The default is plain text."""
-    root = logging.getLogger()
-    handler = LogThread(file, failures or Failures(root))
+    handler = LogThread(file, failures or Failures(logging.getLogger()))
     handler.setFormatter(formatter)
-    root.addHandler(handler)
     try:
-        yield handler
+        with routing_to(handler):
+            yield handler
     finally:
-        root.removeHandler(handler)
-        handler.close()
+        handler.stop()
