@@ -19,7 +19,7 @@ from stretto.core.errors import ApplicationError
 from stretto.moved import functions_of
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
-from stretto.services.signatures import gated_parameter
+from stretto.services.signatures import gated_parameter, paged
 
 LONGEST_TTL_MS = 366 * 86_400_000
 MAX_LISTED = 1_000
@@ -86,6 +86,7 @@ class Records(Service):
         return record if record is not None and self.__lasts(record) else None
 
     @query
+    @paged
     @gated_parameter("after")
     def list_records(self, prefix: str = "", limit: int = 100, after: str | None = None) -> list[tuple[str, Record]]:
         """The first `limit` records whose keys begin with `prefix`, in the order of the keys, without those that have expired.

@@ -10,6 +10,7 @@ not poll, and notices an expiry in time even if no other client calls the servic
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import closing, suppress
 from copy import deepcopy
@@ -22,6 +23,7 @@ from stretto.batteries.waiting import PREFIX_INTERVAL_S, AsyncWait, Wait, change
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ResultTooLarge
+from stretto.services.signatures import is_paged
 
 __all__ = ["changes_of", "watch", "watch_async"]
 
@@ -39,6 +41,9 @@ def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], 
 def watch(cluster: Cluster, method: Callable[[Any, str], _Listing], name: str) -> Generator[_Listing, None, None]: ...
 def watch(cluster: Cluster, method: Callable[[Any, str], Any], name: str) -> Generator[Any, None, None]:
     """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
+
+    `method` returns a pair: the value, and the milliseconds after which it may change by itself, or None. Any other result raises
+    TypeError. Each operation that changes the value must publish an event of the topic `changes_of(method, name)`.
 
     With `Records.list_records`, the value is the list of all records whose keys begin with `name`.
 
@@ -108,8 +113,15 @@ class _Reader:
     def calls(self) -> Iterator[_Call]:
         """Yield the calls that update `value` and `lasts_s`. Each must be made before the next is asked for."""
         yield (call := _Call(self._method, (self._name,)))
-        self.value, lasts_ms = call.result
-        self.lasts_s = inf if lasts_ms is None else lasts_ms / 1_000
+        try:
+            self.value, lasts_ms = call.result
+            self.lasts_s = inf if lasts_ms is None else float(lasts_ms / 1_000)
+        except (TypeError, ValueError):
+            method = self._method.__qualname__
+            raise TypeError(
+                f"{method} cannot be watched, since it returned {reprlib.repr(call.result)}; return (value, None) or (value, milliseconds"
+                f" until it expires), and call self.publish(changes_of({method}, name)) in each operation that changes the value"
+            ) from None
 
 
 class _PrefixReader(_Reader):
@@ -140,5 +152,5 @@ class _PrefixReader(_Reader):
 
 
 def _reader_of(method: Callable[..., Any], name: str) -> _Reader:
-    is_listing = method.__name__ == "list_records" and get_type_hints(method).get("return") == _Listing  # also an override
+    is_listing = is_paged(method) and get_type_hints(method).get("return") == _Listing  # an override may return a pair instead
     return (_PrefixReader if is_listing else _Reader)(method, name)

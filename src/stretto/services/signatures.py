@@ -175,6 +175,17 @@ def gated_parameter(name: str) -> Callable[[F], F]:
     return mark
 
 
+def paged(method: F) -> F:
+    """Mark a query that `watch` reads in pages. Its overrides inherit the mark."""
+    vars(method)["__stretto_paged__"] = True
+    return method
+
+
+def is_paged(method: object) -> bool:
+    """Whether a method has the mark of `paged`."""
+    return hasattr(method, "__stretto_paged__")
+
+
 def methods_of(service_class: type) -> dict[str, Method]:
     """Return the marked methods of a class and its bases, by name. Raises TypeError that names a method whose signature is not allowed."""
     methods: dict[str, Method] = {}
@@ -182,6 +193,8 @@ def methods_of(service_class: type) -> dict[str, Method]:
         for name, member in vars(base).items():
             mark = getattr(member, "__stretto_mark__", None)
             if mark is not None:
+                if name in methods and any(is_paged(vars(each).get(name)) for each in service_class.__mro__):
+                    paged(member)
                 build = partial(compile_method, f"{base.__name__}.{name}", name, mark, member, keeps_order(service_class))
                 gated = getattr(member, "__stretto_gated__", "")
                 methods[name] = replace(build(), legacy=build(without=gated), added_parameters=1) if gated else build()
