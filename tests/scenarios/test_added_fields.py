@@ -229,6 +229,30 @@ def test_restored_backup_gets_the_added_field(sources):
     assert cluster.ask("take", 1) == NEW_ROW
 
 
+@pytest.mark.parametrize(("upgrade", "version"), [("pass", 2), ("raise ValueError", 1)])
+def test_backup_from_before_an_edit_is_upgraded_before_the_first_call(sources, monkeypatch, upgrade, version):
+    """One replica stays silent. Only a cluster's first configuration may raise the version without it."""
+    original = Cluster(sources.load(PLAIN))
+    original.stop()
+    state = original.replicas[0].state
+    first = NOTED.replace("# methods", "@operation\n    def active(self) -> int: return self.version")
+    options = f"version, previous = 2, edited_v1.App\n    def upgrade(self, old): {upgrade}"
+    second = sources.load("import edited_v1\n" + first.replace("# options", options), {"edited_v1.py": first})
+
+    def send(stage, source, destination, message):
+        if source != 2 or not isinstance(message, CodeVersion):
+            Stage.send(stage, source, destination, message)
+
+    monkeypatch.setattr(Cluster, "send", send)
+    cluster = Cluster(second, backup=Backup(b"backup", state.cluster_id, list(state.final_records())))
+    cluster.crash(2)
+    cluster.run(3_000 * MS)
+    assert cluster.ask("active") == version
+    cluster.start(second, 2)
+    cluster.run(500 * MS)
+    cluster.assert_equal()
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["struct", "frozen struct", "dataclass", "model"])
 def test_new_version_stores_an_int_default_of_a_float_as_a_restart_would(sources, kind):

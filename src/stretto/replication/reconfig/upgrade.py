@@ -177,7 +177,7 @@ class Versions(Part):
         if not group.is_leader or group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
             return
         ready = self.group.current_voters(self.spoken)
-        if self._is_edited():
+        if self._is_edited() and not self._awaits_first():  # the first configuration of a restored cluster brings the schema too
             self._propose_schema(ready)
             return
         if len(ready) < (group.quorums.majority if self._has_waited_in_vain() else group.n):
