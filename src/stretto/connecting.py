@@ -22,6 +22,7 @@ from stretto.client.misuse import refuse_green_threads
 from stretto.core.cluster_url import CLUSTER_VARIABLE, is_gateway_url, is_url, parse_url
 from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
 from stretto.core.errors import ConfigurationError
+from stretto.core.platforms import check_native_support
 from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
 
@@ -57,6 +58,7 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
         return with_codec(cluster, embedded.replica.inspector.codec)
     if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
         return Cluster.over(gateway)
+    check_native_support()
     refuse_green_threads()
     if isinstance(config, str) and is_url(config):
         from stretto.client.seeded import SeededConnection
@@ -81,6 +83,7 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
         from stretto.client.http.asynchronous import AsyncHttpConnection
 
         return AsyncCluster.over(partial(AsyncHttpConnection, gateway))
+    check_native_support()
     refuse_green_threads(needs_thread=False)
     if isinstance(config, str) and is_url(config):
         from stretto.client.async_seeded import AsyncSeededConnection

@@ -12,14 +12,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from queue import Empty, SimpleQueue
-from time import clock_gettime, monotonic
+from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cleanups import cleaning_up, start_cleanup
 from stretto.client.cluster import CallsInLife, Cluster
 from stretto.client.threads import try_in_thread
-from stretto.client.timeouts import BOOT_CLOCK
+from stretto.client.timeouts import BOOT_CLOCK, clock_gettime
 from stretto.core.errors import ClusterClosed, ClusterReset, OutcomeUnknown, StrettoError
 from stretto.core.leases import reliable_s
 

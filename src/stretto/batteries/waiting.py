@@ -6,13 +6,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from enum import Enum
 from math import inf
-from time import clock_gettime, monotonic_ns, time
+from time import monotonic_ns, time
 from typing import Any, Generic, TypeVar, get_type_hints
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, AsyncSubscription, Event, Interest, Subscription
-from stretto.client.timeouts import BOOT_CLOCK, at_most
+from stretto.client.timeouts import BOOT_CLOCK, at_most, clock_gettime
 from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, OutcomeUnknown
 
 T = TypeVar("T")

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
+from stretto.core.platforms import IS_WINDOWS
+
 
 def obey_sigterm_as_init() -> None:
     """As process 1 of a container, exit on SIGTERM like any other process, until the command installs its own handler.
@@ -30,6 +32,9 @@ def ended_by_signals() -> Iterator[None]:
     A script that starts a command with `&` lets it ignore Ctrl-C. That stays so: SIGINT is blocked, and has its usual handler only for
     SIGTERM to call.
     """
+    if IS_WINDOWS:  # it sends neither signal
+        yield
+        return
     ignored = signal.getsignal(signal.SIGINT) is signal.SIG_IGN
     if ignored:
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])

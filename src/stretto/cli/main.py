@@ -89,8 +89,12 @@ def run(arguments: list[str], *, owns_process: bool = False) -> int:
         return _fail(f"stretto: {error}", 2)
     except StrettoError as error:
         return _fail(f"stretto: {error}", 1)
-    except ModuleNotFoundError as error:
-        if (line := remedy(error)) is None:
+    except (ImportError, AttributeError) as error:
+        from stretto.cli.other_systems import NEEDS_LINUX, needs_linux
+
+        if needs_linux(error):
+            return _fail(f"stretto: {NEEDS_LINUX}", 2)
+        if not isinstance(error, ModuleNotFoundError) or (line := remedy(error)) is None:
             raise
         return _fail(f"stretto: {line}", 2)
     except OSError as error:  # such as a full disk, if the command has no more specific message

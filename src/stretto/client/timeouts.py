@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
-BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))
 """The clock that also counts while the machine sleeps. Only Linux has that name; elsewhere the monotonic clock stands in."""
+
+clock_gettime: Callable[[int], float] = getattr(time, "clock_gettime", lambda clock: time.monotonic())
+"""Reads `BOOT_CLOCK`, in seconds. Windows has no clock IDs."""
 
 
 @asynccontextmanager

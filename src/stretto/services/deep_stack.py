@@ -21,7 +21,7 @@ DEPTH = 10_000
 on, calls from C have a lower limit of their own, which is fixed for each thread.)
 """
 
-STACK_BYTES = 256 << 20
+STACK_BYTES = (255 if sys.platform == "win32" else 256) << 20  # Python on Windows refuses 256 MiB
 """The size of the stack, in bytes: enough for DEPTH calls through C, about 26 KB each. Only the part that is used takes memory."""
 
 RESERVE = 32

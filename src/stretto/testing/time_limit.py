@@ -8,6 +8,7 @@ from time import monotonic, thread_time
 from types import FrameType
 from typing import Any
 
+from stretto.core.platforms import IS_WINDOWS
 from stretto.services.interruption import RUN, raise_interrupted
 
 _CHECK_SECONDS = 0.1
@@ -23,19 +24,19 @@ class TimeLimit:
     """As a context manager: raises Interrupted out of an operation that computes for more than `seconds`, or waits for much longer.
 
     `ended`: what was interrupted, as one would call it; None if nothing was. Only the main thread gets signals, so there is no limit in
-    others.
+    others, nor on Windows.
     """
 
     def __init__(self, seconds: float) -> None:
         self.ended: str | None = None
         self._seconds = seconds
         self._running: tuple[Any, float, float] = (None, 0.0, 0.0)  # a call, and when it was first seen: processor time and real time
-        self._is_main = threading.current_thread() is threading.main_thread()
+        self._has_signals = threading.current_thread() is threading.main_thread() and not IS_WINDOWS
         self._over = threading.Event()
         self._waker = threading.Thread(target=self._wake, args=(threading.get_ident(),), name="stretto time limit", daemon=True)
 
     def __enter__(self) -> TimeLimit:
-        if self._is_main:
+        if self._has_signals:
             self._previous_handler = signal.signal(signal.SIGVTALRM, self._check)
             signal.setitimer(signal.ITIMER_VIRTUAL, _CHECK_SECONDS, _CHECK_SECONDS)
             self._waker.start()
@@ -43,7 +44,7 @@ class TimeLimit:
 
     def __exit__(self, *exception: object) -> None:
         self._over.set()
-        if self._is_main:  # the signal's default action ends the process, so none may come after the handler has gone
+        if self._has_signals:  # the signal's default action ends the process, so none may come after the handler has gone
             self._waker.join()
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
             signal.signal(signal.SIGVTALRM, signal.SIG_IGN)  # discards one that is pending

@@ -45,4 +45,5 @@ def _disown_all() -> None:
     inherited.clear()  # a daemon closes all descriptors and forks again, so the numbers may be of other files by then
 
 
-os.register_at_fork(after_in_child=_disown_all)
+if hasattr(os, "register_at_fork"):  # Windows does not fork
+    os.register_at_fork(after_in_child=_disown_all)
