@@ -1,4 +1,4 @@
-"""Finds clocks and randomness in the source of a service's operations, and of the project's functions that they call.
+"""Finds clocks, local time and randomness in the source of a service's operations, and of the project's functions that they call.
 
 The scan is a heuristic. So it runs none of that code, its findings change no behaviour, and its own failures are ignored.
 """
@@ -13,8 +13,9 @@ import re
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import lru_cache, partial
-from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType
+from types import BuiltinFunctionType, ClassMethodDescriptorType, CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -31,6 +32,9 @@ _CLOCK = re.compile(
 _RANDOM = re.compile(r"uuid\.uuid[1467]|secrets\.(token|rand)\w+|posix\.urandom|(random\.)?(System)?Random\.[a-z]\w+")
 _TIME_ARGUMENT = {"time.strftime": 1, "time.localtime": 0, "time.gmtime": 0, "time.ctime": 0, "time.asctime": 0}
 """The index of the argument that these functions use instead of the clock."""
+_LOCAL_TIME = re.compile(r"date(time)?\.fromtimestamp|time\.(localtime|ctime|mktime)")
+_ZONE_METHODS = frozenset(("astimezone", "timestamp"))
+_NAMED_ZONE = "an explicit time zone, as in datetime.fromtimestamp(seconds, UTC)"
 
 _OUTPUT = re.compile(r"(.*\.)?(p?print|debug|info|warn|warning|error|exception|critical|log|observe|std(out|err)\.write)")
 _HOOKS = ("__init__", "upgrade", "restored")
@@ -46,7 +50,7 @@ class _Use(NamedTuple):
 
 
 def clock_warnings(service_class: type, timer_functions: Sequence[Any] = ()) -> tuple[str, ...]:
-    """A warning for each use of a clock or of randomness whose value is not only logged."""
+    """A warning for each use of a clock, the local time zone or randomness whose value is not only logged."""
     if service_class not in _scanned:
         _scanned[service_class] = ()
         with suppress(Exception):
@@ -72,8 +76,9 @@ def _scan(service_class: Any, timer_functions: Sequence[Any]) -> Iterator[str]:
         for use in scanner.uses_in(function, service_class):
             callers.setdefault(use, set()).add(f"{service_class.__name__}.{name}")
     for use, names in callers.items():
+        fault = "uses the machine's time zone" if use.remedy == _NAMED_ZONE else "differs between executions"
         yield (
-            f"{', '.join(sorted(names))}: {use.expression} at {use.location} differs between executions, so replicas can store different"
+            f"{', '.join(sorted(names))}: {use.expression} at {use.location} {fault}, so replicas can store different"
             f" data, and a restart can change it; use {use.remedy}"
         )
 
@@ -107,7 +112,8 @@ class _Scanner:
     def _find_uses(self, function: FunctionType, owner: type, is_result_used: bool) -> Iterator[_Use]:
         scope = Scope(function, owner)
         mentioned = (callee for value in scope.mentioned() for callee in _callees(value, owner))
-        if not any(_remedy_for(callee) or self.uses_in(callee, self_class) for _, callee, self_class in mentioned):
+        is_suspect = any(_remedy_for(callee) or self.uses_in(callee, self_class) for _, callee, self_class in mentioned)
+        if not is_suspect and not _mentions_zone_method(function.__code__):
             return
         scope.add_imports(tree := _tree_of(function))
         live = live_nodes(tree, partial(self._is_output, scope), is_result_used=is_result_used)
@@ -116,7 +122,7 @@ class _Scanner:
                 yield from self.uses_in(target, owner, node in live)
             elif isinstance(node, ast.Call):
                 for description, callee, self_class in _callees(scope.resolve(node.func), owner, node):
-                    if node in live and (remedy := _remedy_for(callee, node)):
+                    if node in live and (remedy := _NAMED_ZONE if _converts_local_time(scope, node) else _remedy_for(callee, node)):
                         location = f"{os.path.basename(function.__code__.co_filename)}:{node.lineno}"
                         yield _Use(description or f"{ast.unparse(node.func)}()", location, remedy)
                     if node in live or not description:  # a record that is only logged stores nothing
@@ -136,16 +142,38 @@ def _has_output_name(call: ast.Call) -> bool:
 
 
 def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
-    """What to use instead of a function; None unless it is a clock or a source of randomness."""
+    """What to use instead of a function; None unless it is a clock, local time or a source of randomness."""
     function = unwrapped(function)
     if type(function) not in (FunctionType, BuiltinFunctionType, ClassMethodDescriptorType):
         return None
     name = f"{getattr(function, '__module__', None) or ''}.{function.__qualname__}".lstrip(".")
-    if call is not None and name in _TIME_ARGUMENT and len(call.args) > _TIME_ARGUMENT[name]:
-        return None
-    if _CLOCK.fullmatch(name):
+    has_time = call is not None and name in _TIME_ARGUMENT and len(call.args) > _TIME_ARGUMENT[name]
+    if _CLOCK.fullmatch(name) and not has_time:
         return "self.now_ns"
+    if _LOCAL_TIME.fullmatch(name) and (call is None or _omits(call, 1, "tz")):
+        return _NAMED_ZONE
     return "self.random, a counter or an argument" if _RANDOM.fullmatch(name) else None
+
+
+def _mentions_zone_method(code: CodeType) -> bool:
+    inner = (constant for constant in code.co_consts if type(constant) is CodeType)
+    return not _ZONE_METHODS.isdisjoint(code.co_names) or any(map(_mentions_zone_method, inner))
+
+
+def _converts_local_time(scope: Scope, call: ast.Call) -> bool:
+    """Whether a method of a datetime converts to or from the local zone. A variable may hold an aware value, so it is not suspected."""
+    if not isinstance(method := call.func, ast.Attribute) or method.attr not in _ZONE_METHODS:
+        return False
+    value = method.value
+    is_naive = isinstance(value, ast.Call) and scope.resolve(value.func) is datetime and _omits(value, 7, "tzinfo")
+    return is_naive or (method.attr == "astimezone" and _omits(call, 0, "tz"))
+
+
+def _omits(call: ast.Call, index: int, name: str) -> bool:
+    """Whether a call certainly passes nothing but None for a parameter."""
+    passed = [argument for position, argument in enumerate(call.args) if position == index or isinstance(argument, ast.Starred)]
+    passed += [keyword.value for keyword in call.keywords if keyword.arg in (name, None)]
+    return all(isinstance(value, ast.Constant) and value.value is None for value in passed)
 
 
 def _callees(target: Any, owner: type, call: ast.Call | None = None) -> Iterator[tuple[str, Any, type]]:
