@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from zlib import crc32
 
 import msgspec
+from msgspec.inspect import type_info
 
 from stretto.core.state_machine import Refill, encode
 from stretto.services.attributes import mutable_attributes
@@ -21,7 +22,7 @@ from stretto.services.signatures import Method
 from stretto.services.timers.operations import add_timer_operations
 from stretto.services.undo_log import Container
 from stretto.services.values import decoder
-from stretto.services.values.declared import has_fields
+from stretto.services.values.declared import records_in
 from stretto.services.versions import code_version, first_version, has, written
 
 keep_whole(__name__)
@@ -89,7 +90,8 @@ class ServiceInstance:
 
     def schema_checksum(self, version: int) -> int:
         """See SchemaMachine. It covers the signature's lines for containers with records, and is 0 without any."""
-        lines = [_declaration(name, each) for name, each in self.containers_of(version).items() if has_fields(each.state_type())]
+        containers = self.containers_of(version)
+        lines = [_declaration(name, each) for name, each in containers.items() if records_in(type_info(each.state_type()))]
         return crc32(encode(lines)) if lines else 0
 
     def normalize(self, name: str, *, defaults_only: bool) -> None:

@@ -9,6 +9,7 @@ Decoding an old value as an edited type leaves two kinds of difference:
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Callable
 from copy import deepcopy
 from enum import Enum
@@ -24,13 +25,16 @@ from stretto.services.deep_stack import on_own_stack
 from stretto.services.sharded_dict import PartedDict
 from stretto.services.sizes import memory_of
 from stretto.services.undo_log import Container
-from stretto.services.values.declared import ValueType, parts_of
+from stretto.services.values.declared import ValueType, records_in
 from stretto.services.values.evolution import list_converter
 from stretto.services.values.models import is_model
 from stretto.services.values.mutable import MutableType
 
 _SECONDS_PER_BYTE = 1e-8
 """The time to normalize small records, per byte of their memory; see `stretto bench --values`."""
+
+_DICTS: Any = dict | getattr(builtins, "frozendict", dict)
+_COLLECTIONS: Any = _DICTS | list | tuple
 
 _CLASSES: dict[type[inspect.Type], type] = {
     inspect.NoneType: NoneType,
@@ -51,12 +55,12 @@ class Normalizer:
     def __init__(self, container: Container, *, defaults_only: bool = False) -> None:
         self._container = container
         has_values = isinstance(container, Map | List | Cell)
-        records = _records_in(inspect.type_info(container.state_type())) if has_values else []
+        records = records_in(inspect.type_info(container.state_type())) if has_values else []
         self._names = {
             _class_of(record): [field.name for field in record.fields] for record in records if not defaults_only and _needs_filling(record)
         }
         self._nested = {
-            _class_of(record): [field.name for field in record.fields if any(map(_needs_filling, _records_in(field.type)))]
+            _class_of(record): [field.name for field in record.fields if any(map(_needs_filling, records_in(field.type)))]
             for record in records
         }
         self._is_needed = bool(self._names) or not all(_has_exact_default(field) for record in records for field in record.fields)
@@ -124,14 +128,10 @@ class Normalizer:
         if kind in self._nested:
             for name in self._nested[kind]:
                 has_changed |= self._fill(getattr(value, name))
-        elif isinstance(value, dict | list | tuple):
-            for item in value.values() if isinstance(value, dict) else value:
+        elif isinstance(value, _COLLECTIONS):
+            for item in value.values() if isinstance(value, _DICTS) else value:
                 has_changed |= self._fill(item)
         return has_changed
-
-
-def _records_in(info: inspect.Type) -> list[Any]:
-    return [part for part in parts_of(info) if hasattr(part, "fields")]
 
 
 def _class_of(record: Any) -> Any:

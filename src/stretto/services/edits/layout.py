@@ -19,6 +19,7 @@ from msgspec import Struct, inspect
 
 from stretto.services.containers import List, SortedSet
 from stretto.services.undo_log import Container
+from stretto.services.values.declared import LEAVES, MAPPINGS
 from stretto.services.values.models import ModelUnion, expand
 from stretto.services.versions import is_opaque
 
@@ -62,7 +63,7 @@ class Items(Struct, array_like=True, tag=2):
 
 
 class Entries(Struct, array_like=True, tag=3):
-    """A dict."""
+    """A dict or frozendict."""
 
     key: Type
     value: Type
@@ -94,6 +95,8 @@ class CodeLayout(NamedTuple):
     unions: dict[Type, ModelUnion]
     factories: dict[tuple[int, Key], Callable[[], Any]]
     """The default factories, by the index of a record's shape and the key of its field."""
+    unknown: set[str]
+    """The kinds of type that a newer msgspec has added. The layout lacks whatever they hold."""
 
 
 def layout_of(version: int, containers: Mapping[str, Container]) -> CodeLayout:
@@ -103,7 +106,7 @@ def layout_of(version: int, containers: Mapping[str, Container]) -> CodeLayout:
         name: ContainerLayout(table.add(inspect.type_info(each.state_type())), isinstance(each, List), isinstance(each, SortedSet))
         for name, each in containers.items()
     }
-    return CodeLayout(Layout(version, layouts, table.shapes), table.unions, table.factories)
+    return CodeLayout(Layout(version, layouts, table.shapes), table.unions, table.factories, table.unknown)
 
 
 class _ShapeTable:
@@ -113,6 +116,7 @@ class _ShapeTable:
         self.shapes: list[Shape] = []
         self.unions: dict[Type, ModelUnion] = {}
         self.factories: dict[tuple[int, Key], Callable[[], Any]] = {}
+        self.unknown: set[str] = set()
         self._classes: dict[Any, Type] = {}
 
     def add(self, described: inspect.Type) -> Type:
@@ -131,12 +135,16 @@ class _ShapeTable:
                 return self._append(Items(tuple(map(self.add, info.item_types))))
             case inspect.CollectionType():
                 return self._append(Items((self.add(info.item_type),)))
-            case inspect.DictType():
+            case _ if type(info) in MAPPINGS:
                 return self._append(Entries(self.add(info.key_type), self.add(info.value_type)))
             case inspect.EnumType():
                 names = {member.value: member.name for member in info.cls if _is_key(member.value)}
                 return self._classes.setdefault(info.cls, self._append(Members(info.cls.__name__, names)))
-        return self._add_record(info) if hasattr(info, "fields") else ()
+        if hasattr(info, "fields"):
+            return self._add_record(info)
+        if not isinstance(info, LEAVES):
+            self.unknown.add(type(info).__name__)
+        return ()
 
     def _add_record(self, info: Any) -> Type:
         record = Record(info.cls.__name__, isinstance(info, inspect.NamedTupleType) or getattr(info, "array_like", False), {}, {})

@@ -45,6 +45,10 @@ _ATOMS = (
 )
 _UNORDERED = (inspect.SetType, inspect.FrozenSetType)
 _UNKNOWN = (inspect.CustomType, inspect.RawType, inspect.ExtType)
+LEAVES = (*_ATOMS, *_UNKNOWN, inspect.AnyType, inspect.ByteArrayType, inspect.MemoryViewType)
+"""The kinds of type that have no other types within them."""
+MAPPINGS = (inspect.DictType, getattr(inspect, "FrozenDictType", inspect.DictType))
+"""The kinds with a key type and a value type. An older msgspec does not know the `frozendict` of Python 3.15."""
 _EXACT = (bytes, bool, float)
 _EXAMPLE_KEYS = {
     inspect.BoolType: False,
@@ -269,7 +273,15 @@ def parts_of(info: inspect.Type) -> Iterator[inspect.Type]:
     return (part for _, part in _named_parts(info))
 
 
-def _named_parts(info: inspect.Type, *, expand_models: bool = True) -> Iterator[tuple[str, inspect.Type]]:
+def records_in(info: inspect.Type) -> list[Any]:
+    """The records within a type, also inside a `frozendict`.
+
+    `parts_of` must not enter one: it decides which types are accepted and how their values are encoded, and stored logs rely on both.
+    """
+    return [part for _, part in _named_parts(info, all_mappings=True) if hasattr(part, "fields")]
+
+
+def _named_parts(info: inspect.Type, *, expand_models: bool = True, all_mappings: bool = False) -> Iterator[tuple[str, inspect.Type]]:
     """As `parts_of`, each with the innermost field that holds it, as `Class.field`; empty outside any record."""
     seen: set[Any] = set()
     waiting: list[tuple[str, Any]] = [("", info)]
@@ -285,6 +297,8 @@ def _named_parts(info: inspect.Type, *, expand_models: bool = True) -> Iterator[
                 continue
             seen.add(part.cls)
             waiting += [(f"{part.cls.__name__}.{field.name}", field.type) for field in part.fields]
+        elif all_mappings and type(part) in MAPPINGS:
+            waiting += [(owner, part.key_type), (owner, part.value_type)]
         else:
             waiting += [(owner, inner) for inner in _arguments(part)]
         yield owner, part
