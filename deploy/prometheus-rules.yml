@@ -152,19 +152,25 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: edited code has replayed logged calls, so data may have changed; stretto status names the methods."
+          summary: "{{ $labels.job }}: edited code or another Python has replayed calls, so data may have changed; stretto status names them."
       - alert: StrettoDifferentCode
         expr: max by (job) (stretto_warning{kind="different_code"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the replicas run different code for one version of the service; finish the rolling restart."
+      - alert: StrettoDifferentPlatforms
+        expr: max by (job) (stretto_warning{kind="different_platforms"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the replicas differ in Python's minor version or the type of processor; give all the same."
       - alert: StrettoNondeterministicService
         expr: max by (job) (stretto_warning{kind="nondeterministic_service"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: an operation of the service uses a clock or randomness; stretto status names the line."
+          summary: "{{ $labels.job }}: an operation of the service uses a clock, the local time zone or randomness; stretto status names the line."
       - alert: StrettoMutableAttribute
         expr: max by (job) (stretto_warning{kind="mutable_attribute"}) > 0
         for: 5m

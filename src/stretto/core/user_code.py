@@ -20,8 +20,19 @@ class UserCode(ABC):
 
     fingerprint: str
     """A checksum of the source files. A difference never causes a refusal, since most edits are harmless."""
+    platform: str
+    """The Python and the processor that run it; see `stretto.core.platforms.PLATFORM`."""
     accepts_loss: bool
     """Whether the operator allows this code to lose stored data."""
+
+    @property
+    def identity(self) -> str:
+        """A text that is equal for two replicas only if they run the same files on the same platform."""
+        return f"{self.fingerprint} {self.platform}"
+
+    @abstractmethod
+    def unknown_types(self) -> list[str]:
+        """The stored kinds of type that the checks of edits cannot look into, as msgspec names them."""
 
     @abstractmethod
     def clock_warnings(self) -> tuple[str, ...]:
@@ -59,7 +70,10 @@ class EditRisks(Protocol):
     """When another replica last announced its shutdown."""
 
     def edited_methods(self) -> list[str]:
-        """The methods whose calls this start has replayed, if other code executed them before."""
+        """The methods whose calls this start has replayed, if other code or another platform executed them before."""
+
+    def change(self) -> str:
+        """What has replayed those calls, such as "edited code"; empty if nothing has changed."""
 
     def unsafe_fields(self) -> list[str]:
         """The fields that were added since the loaded checkpoint, if the cluster version is too old to normalize the records."""

@@ -76,6 +76,8 @@ class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
     """Only after a final checkpoint, which replaces the entries whose replay would rebuild the events."""
     fingerprint: str = ""
     """Of the code that has executed the log, after a checkpoint and after an edit; see `stretto.replication.recovery.edit_check`."""
+    platform: str = ""
+    """The Python and the processor that ran this code. Empty without a fingerprint, and before release 0.5."""
 
 
 RECORDS: tuple[type[Message], ...] = (

@@ -1,4 +1,4 @@
-"""The edit check: finds the logged calls that a start has executed with other code than before.
+"""The edit check: finds the logged calls that a start has executed with other code than before, or on another platform.
 
 Their results are the same, or the replay check would stop the replica, but their writes may differ. This check never refuses: most edits
 are harmless, and a cluster must return from a power failure by itself.
@@ -11,7 +11,7 @@ from stretto.core.node import Address, Message
 from stretto.core.state_machine import name_in
 from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
-from stretto.replication.records import Outcome
+from stretto.replication.records import EventHistory, Outcome
 
 
 class EditCheck(Part):
@@ -25,10 +25,22 @@ class EditCheck(Part):
         self.peer_leaving_ns: int | None = None
         self._has_begun = False
         self._stored = ""  # the last fingerprint that this start found on the disk; release 0.3 stores none
+        self._platform = "" if self._code is None else self._code.platform
+        self._stored_platform = ""  # release 0.4 stores none
         self._replayed: set[str] = set()  # the operations since the last checkpoint
 
     def edited_methods(self) -> list[str]:
-        return [] if self._stored in ("", self.fingerprint) else sorted(self._replayed)
+        return sorted(self._replayed) if self.change() else []
+
+    def change(self) -> str:
+        changes = [] if self._stored in ("", self.fingerprint) else ["edited code"]
+        if self._stored_platform not in ("", self._platform):
+            changes.append(f"{self._platform} (previously {self._stored_platform})")
+        return " under ".join(changes)
+
+    def outcome(self, history: EventHistory | None = None) -> Outcome:
+        """The record of the committed outcome, with the code that executes the log."""
+        return Outcome(self.state.outcome_at(self.state.committed), history, self.fingerprint, self._platform)
 
     def unsafe_fields(self) -> list[str]:
         return list(self.state.added_fields) if self.state.configuration.cluster_version < SCHEMA_VERSION else []
@@ -49,11 +61,12 @@ class EditCheck(Part):
             self._replayed.clear()
         elif isinstance(record, Outcome) and record.fingerprint:
             self._stored, self.was_stopped_cleanly = record.fingerprint, record.history is not None
+            self._stored_platform = record.platform
 
     def begin_view(self) -> None:
         """See `Part`. Store the fingerprint before the first call. A start that never serves leaves the old one."""
-        if self.port.durable and not self._has_begun and self._stored != self.fingerprint:
-            self.port.persist(Outcome(self.state.outcome_at(self.state.committed), None, self.fingerprint))
+        if self.port.durable and not self._has_begun and (self._stored, self._stored_platform) != (self.fingerprint, self._platform):
+            self.port.persist(self.outcome())
         self._has_begun = True
 
     def on_ended(self, member: Address) -> None:

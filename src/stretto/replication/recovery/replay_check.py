@@ -23,10 +23,12 @@ class ReplayCheck:
         self.objection = ""
         self._state = state
         self._equal = 0  # the last position with equal outcomes
+        self._platform = ""  # the one that has executed the log, if that is stored
 
     def compare(self, record: Outcome) -> None:
         """Take the next outcome. A difference does not count if a checkpoint has replaced the state since."""
         state = self._state
+        self._platform = record.platform or self._platform
         if state.outcome_at(state.committed) == record.digest:
             self._equal, self.objection = state.committed, ""
         elif not self.objection:
@@ -35,12 +37,18 @@ class ReplayCheck:
             calls = f" (calls of {', '.join(names)})" if names else ""
             self.objection = (
                 f"the log gives other results than it gave before, at position {state.committed} at the latest{calls}. The data is intact."
+                f"{self._platform_remedy()}"
                 " If the service has changed without a new `version`, start with the previous code. If the other replicas serve, move"
                 " this replica's data away and start it again. Otherwise: (1) make the method deterministic, without uuid4(), clocks or"
                 " state outside containers; (2) run `stretto backup rescue DIRECTORY... FILE` with all data directories; (3) move them"
                 " away; (4) run `stretto cluster up --restore FILE`, or start each replica with `--restore FILE` and run `stretto begin`."
                 " The logged calls then get the new code's results"
             )
+
+    def _platform_remedy(self) -> str:
+        if not self._platform or (code := self._state.user_code) is None or code.platform == self._platform:
+            return ""
+        return f" This is {code.platform}, but {self._platform} has executed the log: start and stop the replica with that first."
 
 
 def legacy_checkpoint(state: ReplicatedState, records: Iterable[Message], limits: Limits, repeats: bool) -> list[Message]:

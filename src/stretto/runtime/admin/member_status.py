@@ -157,6 +157,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The ready jobs of all dead queues, if the service has `Queues`."""
     hash_probe: int | None = None
     """A number that is equal for equal hash seeds; None if its release does not report it."""
+    platform: str = ""
+    """The minor version of its Python, and its type of processor. Empty before release 0.5."""
     age_s: float | None = None
     """The maximum staleness of an observer's state."""
     fetched_bytes: _Count | None = None

@@ -16,6 +16,8 @@ from stretto.storage.format import CHECKPOINT
 
 _METHODS = "methods"
 """The file that names the replayed methods."""
+_CHANGE = "change"
+"""The file that says what has replayed them. Release 0.4 writes none."""
 
 
 class BeforeEdit:
@@ -25,16 +27,18 @@ class BeforeEdit:
         self._data = data
         self._kept = data / "before-edit"
         self._methods = self._failure = ""
+        self._change = "edited code"
         with suppress(OSError):
             self._methods = (self._kept / _METHODS).read_text("utf-8", "replace")
+            self._change = (self._kept / _CHANGE).read_text("utf-8", "replace")
 
-    def keep(self, methods: Sequence[str]) -> None:
+    def keep(self, methods: Sequence[str], change: str) -> None:
         """Replace the kept files, durably. A failure only changes the warning.
 
         Call this before the replica's first sync. The store then has all records in a new checkpoint file, which never changes. After a
         crash in here, the data still has the old fingerprint, so the next start tries again.
         """
-        self._methods = ", ".join(methods)
+        self._methods, self._change = ", ".join(methods), change
         unfinished = self._kept.with_suffix(".new")
         shutil.rmtree(unfinished, ignore_errors=True)
         try:
@@ -54,6 +58,7 @@ class BeforeEdit:
             elif name in (EPOCH, LAST_CONFIG) or is_data_file(name):  # the segment is empty now, and will grow
                 shutil.copy(self._data / name, directory / name)
         (directory / _METHODS).write_text(self._methods, "utf-8")
+        (directory / _CHANGE).write_text(self._change, "utf-8")
         for path in (*directory.iterdir(), directory):
             _sync(path)
 
@@ -61,13 +66,13 @@ class BeforeEdit:
         """The warning for the operator; empty if there is none."""
         if not self._methods:
             return ""
-        fault = f"edited code has replayed calls of {self._methods}, so their data may have changed"
+        fault = f"{self._change} has replayed calls of {self._methods}, so their data may have changed"
         if self._failure:
             return f"{fault}. The old files could not be kept ({self._failure}): check the data, and restore a backup if it is wrong"
         if not os.path.exists(self._kept):
             return ""
         return (
-            f"{fault}. If the edit does not change what they write, delete {self._kept.name}/ in the data directory. Otherwise recover the"
+            f"{fault}. If that does not change what they write, delete {self._kept.name}/ in the data directory. Otherwise recover the"
             " old data from it; see 'After a crash' in docs/how-to/change-a-service.md"
         )
 

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from stretto.core.platforms import PLATFORM
 from stretto.core.timers import CALL_PREFIX
 from stretto.core.user_code import LossyEdit, UserCode
 from stretto.services.edits.clock_scan import clock_warnings
@@ -41,7 +42,12 @@ class ServiceCode(UserCode):
         if self._class not in _fingerprints:
             _fingerprints[self._class] = Project(self._class).fingerprint()
         self.fingerprint = _fingerprints[self._class]
+        self.platform = PLATFORM
         self.accepts_loss = os.environ.get(ACCEPT_EDIT) == self.fingerprint
+
+    def unknown_types(self) -> list[str]:
+        version = self._instances[-1].versions[-1]
+        return sorted(layout_of(version, self._containers_of(version)).unknown)
 
     def clock_warnings(self) -> tuple[str, ...]:
         return clock_warnings(self._class, [each.function for each in self._instances[-1].context.timers.values()])
