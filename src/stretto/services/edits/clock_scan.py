@@ -107,7 +107,9 @@ class _Scanner:
 
     def _is_ours(self, function: Any) -> bool:
         names = function.__globals__ if type(function) is FunctionType else {}
-        return "__file__" in names and self._project.has(names["__name__"], names["__file__"])
+        if "__file__" not in names:
+            return names.get("__name__") == "__main__"  # a notebook, whose cells are in `linecache`
+        return self._project.has(names["__name__"], names["__file__"])
 
     def _find_uses(self, function: FunctionType, owner: type, is_result_used: bool) -> Iterator[_Use]:
         scope = Scope(function, owner)
