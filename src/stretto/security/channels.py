@@ -162,6 +162,10 @@ class _Client(NamedTuple):
     secret: bytes
     instance: bytes
 
+    def __repr__(self) -> str:
+        """Without the secret."""
+        return f"<client process {self.process.hex()}>"
+
 
 class SecureChannels:
     """Encrypts a process's outgoing frames, and authenticates and decrypts its incoming ones.
