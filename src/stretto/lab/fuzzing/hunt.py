@@ -22,7 +22,7 @@ import msgspec
 
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.shrinking import shrink
-from stretto.lab.fuzzing.watchdog import CutShort, limit_of, violation_in, watching
+from stretto.lab.fuzzing.watchdog import IS_WINDOWS, CutShort, limit_of, violation_in, watching
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
@@ -73,7 +73,8 @@ def _start_worker(interrupted: c_bool, stacks: str) -> None:
 
 def _end_with_parent(stacks: str) -> None:
     """Exit when the parent does. A worker holds both ends of its task pipe, so it would see no end of file if the parent were killed."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPROF])  # the watchdog needs the main thread's stack
+    if not IS_WINDOWS:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPROF])  # the watchdog needs the main thread's stack
     parent = parent_process()
     if parent is not None:
         parent.join()
