@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
+from stretto.core.errors import ClusterClosed, ClusterUnavailable, RequestTooLarge, StrettoError
 from stretto.core.membership import HostPort, cluster_tag_of
 from stretto.core.protocol import ProtocolDefinition
 from stretto.replication.clients.stale_reader import StaleReader
@@ -54,8 +54,10 @@ class Observers:
     async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> StaleReply:
         """Have an observer execute a query. Its reply must have the cluster tag that the client knows.
 
-        Raises ClusterUnavailable if no observer replies in time, and ClusterReset if the cluster was re-created.
+        Raises RequestTooLarge, ClusterUnavailable if no observer replies in time, and ClusterReset if the cluster was re-created.
         """
+        if len(operation) > (max_bytes := self._client.config.limits.max_request_bytes):
+            raise RequestTooLarge(f"an operation of {len(operation)} bytes; max_request_bytes is {max_bytes}")
         timeout_ns = self._client.timeout_ns if timeout_ns is None else timeout_ns
         deadline_s = self._loop.time() + timeout_ns / 1e9
         while True:
