@@ -289,6 +289,7 @@ class RedisStore(Service):
         space = self.keys
         if space.version != self.version:
             space.set_version(self.version)
+        space.cluster_version = self.__stretto_context__.cluster_version
         space.selected = database
         space.is_reading = is_reading
         space.is_out_of_memory = self.__stretto_context__.memory_alarm

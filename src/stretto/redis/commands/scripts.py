@@ -45,7 +45,10 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
 def _keep_and_evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
     if database.space.rules.caches_only_valid_scripts:  # a wrong number of keys is reported before a wrong script
         number_of_keys(integer(count), arguments)
-    _keep(database, script)
+    if may_write or database.space.cluster_version < 4:
+        _keep(database, script)
+    else:  # a reader may send EVAL_RO, and must not grow the state
+        _check(database, script)
     return _evaluate(database, script, count, arguments, may_write)
 
 
@@ -114,11 +117,15 @@ def _first_refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool)
     return _READ_ONLY if "write" in entry.flags and not may_write else None
 
 
+def _check(database: Database, script: bytes) -> None:
+    if database.space.rules.caches_only_valid_scripts:
+        runtime.check(database.space.rules, headers.read(script)[0])
+
+
 def _keep(database: Database, script: bytes) -> bytes:
     name = sha1(script).hexdigest().encode()
     if name not in database.space.scripts:
-        if database.space.rules.caches_only_valid_scripts:
-            runtime.check(database.space.rules, headers.read(script)[0])
+        _check(database, script)
         database.space.scripts[name] = script
     return name
 

@@ -325,6 +325,7 @@ class Keyspace(Container):
     __slots__ = (
         "_journal",
         "clock",
+        "cluster_version",
         "databases",
         "draw",
         "functions",
@@ -361,6 +362,7 @@ class Keyspace(Container):
         self.draw = draw
         self.is_reading = self.is_watched = self.is_out_of_memory = False
         self.selected = 0
+        self.cluster_version = 1
         self.set_version(1)
         self.on_change = on_change
         self.publish = publish
