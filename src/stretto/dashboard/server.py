@@ -24,8 +24,8 @@ _FILES = {
 }
 
 
-def serving_dashboard(host_port: tuple[str, int], history: History) -> WebServer:
-    """The server of the page at (host, port). Raises ConfigurationError if it cannot listen there."""
+def serving_dashboard(host_port: tuple[str, int], history: History, *, insecure: bool = False) -> WebServer:
+    """The server of the page at (host, port); if `insecure`, under any host name. Raises ConfigurationError if it cannot listen there."""
     folder = files("stretto.dashboard")
     pages = {page: Response(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
 
@@ -37,7 +37,7 @@ def serving_dashboard(host_port: tuple[str, int], history: History) -> WebServer
             return Response(_exposed(history), CONTENT_TYPE)
         return pages.get(page, NOT_FOUND)
 
-    return WebServer(host_port, respond, logging.getLogger("stretto.dashboard"), key="--listen")
+    return WebServer(host_port, respond, logging.getLogger("stretto.dashboard"), key="--listen", checks_host=not insecure)
 
 
 def _number(text: str) -> float:

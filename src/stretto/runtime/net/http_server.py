@@ -21,6 +21,7 @@ from time import sleep
 from typing import Any, NamedTuple
 
 from stretto.core.errors import ConfigurationError
+from stretto.runtime.net.host_header import is_allowed_host
 
 _MAX_CONNECTIONS = 16
 _PAUSE_SECONDS = 0.02
@@ -40,6 +41,7 @@ class Response(NamedTuple):
 
 
 NOT_FOUND = Response(b"not found\n", status=HTTPStatus.NOT_FOUND)
+_FOREIGN_HOST = Response(b"this host name is not allowed: use localhost or an IP address, or pass --insecure\n", TEXT, HTTPStatus.FORBIDDEN)
 
 
 class WebServer:
@@ -47,6 +49,7 @@ class WebServer:
 
     `respond(path)` returns the response for a path, with its query; threads call it. With `token`, only requests that carry it are
     answered, except that the paths in `probes` give their status, and no content, without one. With `tls`, connections are encrypted.
+    With `checks_host`, the `Host` of a request must be localhost or an IP address.
 
     Raises ConfigurationError if nothing can listen there.
     """
@@ -61,8 +64,10 @@ class WebServer:
         token: str = "",
         probes: Collection[str] = (),
         tls: ssl.SSLContext | None = None,
+        checks_host: bool = False,
     ) -> None:
-        handler = type("Handler", (_Handler,), {"respond": staticmethod(respond), "token": token, "probes": probes, "log": log})
+        settings = {"respond": staticmethod(respond), "token": token, "probes": probes, "checks_host": checks_host, "log": log}
+        handler = type("Handler", (_Handler,), settings)
         try:
             self._server = _Server(address, handler, tls, log)
         except OSError as error:
@@ -138,13 +143,16 @@ class _Handler(BaseHTTPRequestHandler):
     respond: Callable[[str], Response]
     token: str
     probes: Collection[str]
+    checks_host: bool
     log: logging.Logger
     server_version, sys_version = "Stretto", ""
 
     def do_GET(self) -> None:
-        """Check the token, and send the response."""
+        """Check the host and the token, and send the response."""
         authorization = self.headers.get("Authorization", "")
-        if not self.token or compare_digest(authorization.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
+        if self.checks_host and not is_allowed_host(self.headers.get("Host", "localhost"), ("localhost",)):
+            response = _FOREIGN_HOST
+        elif not self.token or compare_digest(authorization.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
             response = self._response()
         elif not authorization and self.path.partition("?")[0] in self.probes:
             status = self._response().status
