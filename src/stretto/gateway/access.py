@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from base64 import b64decode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from fnmatch import fnmatchcase
-from functools import lru_cache
 from http import HTTPStatus
-from ipaddress import ip_address
 from math import inf
 from time import monotonic
 
@@ -17,12 +13,11 @@ from aiohttp import web
 
 from stretto.core.errors import NotPermitted
 from stretto.gateway.responses import InvalidRequest
-from stretto.runtime.net.users import DEFAULT, READER, User, Users
+from stretto.runtime.net.host_header import is_allowed_host
+from stretto.runtime.net.users import DEFAULT, READER, User, UserChanges, Users
 
 _RELOAD_S = 1.0
 """The interval at which the file of passwords is checked for changes, in seconds."""
-
-_HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]*)?")
 
 
 class Access:
@@ -31,6 +26,7 @@ class Access:
     def __init__(self, users: Users, hosts: Iterable[str]) -> None:
         self.needs_password = users.unnamed is None
         self._source = self._users = users
+        self._changes = UserChanges(users)
         self._loaded_s = -inf
         self._hosts = ("localhost", *(host.lower().removesuffix(".") for host in hosts))
 
@@ -39,13 +35,19 @@ class Access:
         headers = request.headers
         if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
             raise InvalidRequest("requests from web pages are refused: send no Origin or Sec-Fetch-Site header", HTTPStatus.FORBIDDEN)
-        if not _is_allowed(host := headers.get("Host", "localhost"), self._hosts):
+        if not is_allowed_host(host := headers.get("Host", "localhost"), self._hosts):
             raise InvalidRequest(f"the host {host!r} is not allowed: start the gateway with --allow-host NAME", HTTPStatus.FORBIDDEN)
         user = self._authenticate(headers.get("Authorization", ""))
         if user is None:
             message = "wrong or missing password: use Basic authentication, as in https://USER:PASSWORD@HOST, or a Bearer token"
             raise InvalidRequest(message, HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": 'Basic realm="stretto"'})
         return user
+
+    def changed_users(self) -> Mapping[bytes, User] | None:
+        """See `UserChanges.poll`. No later request is admitted by an older list."""
+        if (users := self._changes.poll()) is not None:
+            self._loaded_s = -inf
+        return users
 
     def _authenticate(self, header: str) -> User | None:
         if not self.needs_password:
@@ -60,19 +62,6 @@ class Access:
                 name, _, password = b64decode(credentials).partition(b":")
                 return self._users.find(name or DEFAULT, password)
         return None
-
-
-@lru_cache
-def _is_allowed(header: str, patterns: tuple[str, ...]) -> bool:
-    """A page can point its own DNS name at the gateway, and then counts as the same origin. It cannot do so with an IP address."""
-    if (match := _HOST.fullmatch(header.lower())) is None:
-        return False
-    host = match[1] or match[2]
-    try:
-        ip_address(host)
-    except ValueError:
-        return any(fnmatchcase(host, pattern) for pattern in patterns)
-    return True
 
 
 def check_may_write(user: User) -> None:

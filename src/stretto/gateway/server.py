@@ -9,7 +9,7 @@ from functools import partial
 from http import HTTPStatus
 from ssl import SSLContext
 from time import monotonic
-from typing import NoReturn, TypeAlias
+from typing import NoReturn, TypeAlias, cast
 
 from aiohttp import web
 
@@ -17,6 +17,7 @@ from stretto.client.http import wire
 from stretto.core.errors import ConfigurationError, OutcomeUnknown, StrettoError
 from stretto.gateway.access import Access
 from stretto.gateway.backend import Backend
+from stretto.gateway.connections import MAX_CONNECTIONS, Connection, Connections
 from stretto.gateway.json_api import JsonApi
 from stretto.gateway.msgpack_api import MsgpackApi
 from stretto.gateway.readiness import Readiness
@@ -24,16 +25,12 @@ from stretto.gateway.responses import InvalidRequest, error_response
 from stretto.gateway.streams import EventStreams
 from stretto.runtime.host.client_host import ClientState
 from stretto.runtime.net.listener import Server, allow_connections, listeners_at
-from stretto.runtime.net.users import User
+from stretto.runtime.net.users import WRITER, User
 from stretto.runtime.system.error_policy import Failures
 from stretto.services.service import Service
 
 logger = logging.getLogger("stretto.gateway")
 
-_parser_logger = logger.getChild("parser")
-_parser_logger.disabled = True  # aiohttp logs a traceback for each malformed request, besides replying with 400
-
-_MAX_CONNECTIONS = 10_000
 _BACKLOG = 1_024
 _DRAIN_S = 20.0
 """How long a stopping gateway waits for outstanding calls, in seconds."""
@@ -42,6 +39,8 @@ _IDLE_DRAIN_S = 0.5
 _DRAIN_POLL_S = 0.01
 _FLUSH_S = 2.0
 """How long the last responses may take to be written, in seconds."""
+_USERS_POLL_S = 1.0
+_READ_ONLY_PATHS = frozenset(("/events", "/openapi.json", wire.ReadStale.path, wire.Subscribe.path))
 
 Handler: TypeAlias = Callable[[web.BaseRequest, User], Awaitable[web.StreamResponse]]
 
@@ -56,10 +55,12 @@ class Gateway:
         self._streams = EventStreams(self._backend)
         self._readiness = Readiness(self._backend)
         self._listener: Server | None = None
+        self._connections = Connections()
+        self._users_poll: asyncio.TimerHandle | None = None
         self._outstanding = 0
         self._is_stopping = False
         # Cancellation takes a caller that has disconnected out of its wait queue.
-        self._http = web.Server(self._handle, handler_cancellation=True, auto_decompress=False, access_log=None, logger=_parser_logger)
+        self._http = web.Server(self._handle, handler_cancellation=True)
         methods, max_request_bytes = service.__stretto_methods__, state.config.limits.max_request_bytes
         json = JsonApi(self._backend, self._streams, service, max_request_bytes, access.needs_password)
         msgpack = MsgpackApi(self._backend, self._streams, methods.values(), state.config.limits)
@@ -75,13 +76,20 @@ class Gateway:
 
     async def listen(self, host: str, port: int, tls: SSLContext | None) -> int:
         """Accept connections, and return the port; 0 picks a free one. Raises ConfigurationError."""
-        allow_connections(_MAX_CONNECTIONS)
+        allow_connections(MAX_CONNECTIONS)
         try:
             listeners = await listeners_at(host, port, _BACKLOG)
         except OSError as error:
             raise ConfigurationError(f"cannot listen on port {port} of {host}: {error.strerror}", key="--listen") from None
-        self._listener = Server(listeners, self._http, tls, self._failures)
+        connection = partial(Connection, self._http, self._connections, self._access.needs_password)
+        self._listener = Server(listeners, connection, tls, self._failures, self._connections.logins)
+        self._poll_users()
         return int(listeners[0].getsockname()[1])
+
+    def _poll_users(self) -> None:
+        self._users_poll = asyncio.get_running_loop().call_later(_USERS_POLL_S, self._poll_users)
+        if (users := self._access.changed_users()) is not None:
+            self._connections.update_users(users)
 
     async def run(self) -> NoReturn:
         """Wait until cancelled. Raises StrettoError if the gateway cannot go on."""
@@ -99,6 +107,8 @@ class Gateway:
             self._http.pre_shutdown()
             await self._http.shutdown(_FLUSH_S)
         finally:
+            if self._users_poll is not None:
+                self._users_poll.cancel()
             self._backend.close()
 
     async def _drain(self) -> None:
@@ -108,9 +118,10 @@ class Gateway:
             await asyncio.sleep(_DRAIN_POLL_S)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        connection = cast(Connection, request.protocol)
         self._outstanding += 1
         try:
-            response = await self._route(request)
+            response = await self._route(request, connection)
         except StrettoError as error:
             response = error_response(error)
         except Exception as error:
@@ -118,18 +129,23 @@ class Gateway:
             response = error_response(OutcomeUnknown("the gateway failed, and its log has the traceback; the operation may have happened"))
         finally:
             self._outstanding -= 1
-        if self._is_stopping:
+            connection.may_be_writing = False
+        if self._is_stopping or connection.needs_login:
             response.force_close()
         return response
 
-    async def _route(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _route(self, request: web.BaseRequest, connection: Connection) -> web.StreamResponse:
         path = request.path
         if path == "/livez":
             return web.Response(text="ok\n")
         if path == "/readyz":
+            if connection.needs_login:
+                connection.close()  # after this response; further requests would pile up while the check waits
             is_ready = await self._readiness.check()
             return web.Response(text="ok\n") if is_ready else web.Response(text="not ready\n", status=HTTPStatus.SERVICE_UNAVAILABLE)
         user = self._access.admit(request)
+        connection.log_in(user)
+        connection.may_be_writing = user.role == WRITER and path not in _READ_ONLY_PATHS
         if path not in self._routes:
             raise InvalidRequest(f"no route {path!r}: GET /openapi.json lists the service's methods", HTTPStatus.NOT_FOUND)
         verb, handler = self._routes[path]

@@ -530,8 +530,7 @@ def test_users_have_roles(tmp_path: Path) -> None:
     [
         ("ann writer", "line 1 is not a name, a role (reader or writer) and a password"),
         ("# none\nann king x", "line 2 is not a name, a role (reader or writer) and a password"),
-        ("ann writer x\nann reader y", "line 2 names ann again"),
-        ("", "names no user"),
+        ("ann writer x\nann reader y", "line 2 repeats the name of an earlier line"),
     ],
 )
 def test_a_wrong_file_of_users(tmp_path: Path, text: str, problem: str) -> None:

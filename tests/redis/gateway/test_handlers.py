@@ -56,7 +56,7 @@ def test_gateway_replies_match_a_real_redis(tmp_path: Path) -> None:
         theirs.close()
 
 
-def test_a_reader_cannot_clear_the_log_of_refusals() -> None:
+def test_a_reader_cannot_see_or_clear_the_log_of_refusals() -> None:
     reader = User(b"name", READER, None)
-    assert may_run(reader, [b"ACL", b"LOG"])
+    assert not may_run(reader, [b"ACL", b"LOG"])
     assert not may_run(reader, [b"acl", b"log", b"reset"])

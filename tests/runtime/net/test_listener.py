@@ -9,6 +9,7 @@ import ssl
 import pytest
 
 from stretto.runtime.net.listener import Server, listeners_at
+from stretto.runtime.net.pending_logins import PendingLogins
 from stretto.runtime.system.error_policy import Failures
 
 
@@ -31,7 +32,9 @@ def test_stalled_handshake_is_evicted_for_the_next_client():
         listener.listen()
         listener.setblocking(False)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        server = Server([listener], lambda: opened.set() or asyncio.Protocol(), tls, Failures(logging.getLogger("stretto.test")))
+        server = Server(
+            [listener], lambda: opened.set() or asyncio.Protocol(), tls, Failures(logging.getLogger("stretto.test")), PendingLogins()
+        )
         probe, first = await asyncio.open_connection(*listener.getsockname())
         await opened.wait()
         _, second = await asyncio.open_connection(*listener.getsockname())

@@ -91,6 +91,11 @@ class Outlet(asyncio.Protocol):
         poll.register(socket.fileno(), select.POLLRDHUP)
         return bool(poll.poll(0))
 
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the output buffer; 0 once the connection is closing, when a TLS transport can no longer tell."""
+        return 0 if self._is_closing else self._transport.get_write_buffer_size()
+
     def send(self, reply: Reply) -> None:
         """Send a reply."""
         self.write(encode(reply, self.protocol))
@@ -140,5 +145,9 @@ class Outlet(asyncio.Protocol):
     def drop(self, why: str) -> None:
         """Close the connection at once, and say why in the log."""
         logger.warning("closing the connection of %s: %s", self.address, why)
+        self.abort()
+
+    def abort(self) -> None:
+        """Close the connection at once."""
         self._is_closing = True
         self._transport.abort()

@@ -73,6 +73,13 @@ class Subscriptions:
             for name in [name for name, there in table.items() if client in there]:
                 self._drop(client, table, name)
 
+    def counts(self, client: Subscriber) -> tuple[int, int, int]:
+        """How many channels, patterns and channels of shards a client has subscribed to."""
+        if not client.subscriptions:
+            return 0, 0, 0
+        patterns, shards = (sum(client in there for there in table.values()) for table in (self.patterns, self.shards))
+        return client.subscriptions - patterns - shards, patterns, shards
+
     def _count(self, client: Subscriber, kind: bytes) -> int:
         """The subscription count in a confirmation. Shard subscriptions are counted separately."""
         ours = sum(client in there for there in self.shards.values())

@@ -7,13 +7,13 @@ from time import time
 from typing import Generic, TypeVar
 
 from stretto.redis.gateway.output_buffer import Outlet
+from stretto.redis.gateway.users import may_carry_password
 from stretto.redis.resp.parser import Command
 from stretto.redis.resp.replies import Status, quoted
 from stretto.runtime.net.listener import allow_connections, allowed_connections
+from stretto.runtime.net.pending_logins import PendingLogins
 
 MAX_CLIENTS = 10_000
-_SECRET = (b"AUTH", b"HELLO", b"MONITOR")
-"""Commands that MONITOR does not show."""
 
 C = TypeVar("C", bound=Outlet)
 
@@ -24,6 +24,7 @@ class Registry(Generic[C]):
     def __init__(self, warn: Callable[[str], None]) -> None:
         self.clients: dict[int, C] = {}
         self.monitors: set[C] = set()
+        self.logins = PendingLogins()
         self.max_clients = allow_connections(MAX_CLIENTS)
         self.commands = self.connections = self.rejected = 0  # totals since CONFIG RESETSTAT
         self._numbers = 0
@@ -35,10 +36,10 @@ class Registry(Generic[C]):
         return self._numbers
 
     def admit(self, number: int, client: C) -> bool:
-        """Take a new client, unless there are too many."""
+        """Take a new client, unless too many have logged in."""
         self.connections += 1
         self.max_clients = allowed_connections(MAX_CLIENTS)  # an operator may have changed the limit of files
-        if len(self.clients) >= self.max_clients:
+        if len(self.clients) >= self.max_clients and not self.logins.evict():
             self.rejected += 1
             advice = "" if self.max_clients == MAX_CLIENTS else "; raise its limit of open files (ulimit -n)"
             self._warn(f"refuses new clients, since it has {len(self.clients)}{advice}")
@@ -58,7 +59,7 @@ class Registry(Generic[C]):
         """Send these commands to the MONITOR clients, except those that may carry passwords."""
         origin = f"{time():.6f} [{database} {address}]".encode()
         for command in commands:
-            if command and command[0].upper() not in _SECRET:
+            if command and command[0].upper() != b"MONITOR" and not may_carry_password(command):
                 line = Status(origin + b"".join(b' "%b"' % quoted(word) for word in command))
                 for monitor in list(self.monitors):
                     monitor.send_out_of_band(line)

@@ -10,6 +10,7 @@ from time import monotonic, time
 from typing import Any
 
 from stretto.core.config import ClusterConfig
+from stretto.redis.gateway.users import REDACTED, may_carry_password
 from stretto.runtime.admin.metrics import status_or_silent
 
 _SLOW_MICROSECONDS = 10_000
@@ -41,6 +42,8 @@ class SlowLog:
             number = self.entries[0][0] + 1 if self.entries else 0
             commands = call[-1] if call[0] in ("run", "read", "transact") else ()
             shown = [word[:_SHOWN_BYTES] for word in (commands[0] if commands else (command_name,))[:_SHOWN_WORDS]]
+            if may_carry_password(shown):
+                shown[1:] = [REDACTED]
             self.entries.appendleft((number, int(time()), round(seconds * 1e6), shown, address.encode(), client_name))
             while len(self.entries) > self.settings[b"slowlog-max-len"]:
                 self.entries.pop()

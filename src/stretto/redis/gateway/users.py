@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from time import time_ns
 from typing import Any, Final
 
@@ -12,18 +13,31 @@ from stretto.redis.resp.parser import Command
 from stretto.redis.resp.replies import Reply
 from stretto.runtime.net.users import WRITER, User
 
+REDACTED: Final = b"(redacted)"
+
 _MAX_REFUSALS: Final = 128
 _NOT_FOR_READERS: Final = frozenset(("write", "admin"))
-_CHANGING_OTHERS: Final = (
+_CONCERNING_OTHERS: Final = (
     [b"PUBLISH"],
     [b"SPUBLISH"],
-    [b"ACL", b"LOG", b"RESET"],
+    [b"ACL", b"LOG"],
     [b"CLIENT", b"KILL"],
     [b"CLIENT", b"UNBLOCK"],
     [b"CLIENT", b"PAUSE"],
     [b"CLIENT", b"UNPAUSE"],
 )
-"""Prefixes of commands that affect other clients, although their flags do not say so."""
+"""Prefixes of commands that affect other clients or show their logins, although their flags do not say so."""
+_WITH_PASSWORDS: Final = ([b"AUTH"], [b"HELLO"], [b"MIGRATE"], [b"ACL", b"SETUSER"], [b"CONFIG", b"SET"])
+
+
+def _begins_with(command: Command, prefixes: Iterable[list[bytes]]) -> bool:
+    name = command[0].upper()
+    return any(name == words[0] and list(map(bytes.upper, command[: len(words)])) == words for words in prefixes)
+
+
+def may_carry_password(command: Command) -> bool:
+    """Whether other clients must not see the arguments, even if the command is refused."""
+    return _begins_with(command, _WITH_PASSWORDS)
 
 
 def may_run(user: User, command: Command) -> bool:
@@ -36,8 +50,7 @@ def may_run(user: User, command: Command) -> bool:
         return True
     if entry.group == "scripting":
         return name.endswith(b"_RO")
-    changes_others = any(name == words[0] and list(map(bytes.upper, command[: len(words)])) == words for words in _CHANGING_OTHERS)
-    return not changes_others and _NOT_FOR_READERS.isdisjoint(entry.flags)
+    return not _begins_with(command, _CONCERNING_OTHERS) and _NOT_FOR_READERS.isdisjoint(entry.flags)
 
 
 class Refusals:

@@ -97,6 +97,11 @@ class Parser:
         self._skip = 0  # bytes of a bulk string that is too large, and of the end of its line
         self._reader = reader
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The input that is kept for a command that is incomplete."""
+        return len(self._buffer) + (sum(map(len, self._arguments)) if self._left else 0)
+
     def feed(self, data: bytes) -> list[Command]:
         """The commands that are complete with this input."""
         if self.error is not None:

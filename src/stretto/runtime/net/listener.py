@@ -7,9 +7,9 @@ import resource
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import islice
 from typing import TYPE_CHECKING
 
+from stretto.runtime.net.pending_logins import PendingLogins
 from stretto.runtime.system.error_policy import Failures
 
 if TYPE_CHECKING:
@@ -114,28 +114,40 @@ class Accepting:
 class Server:
     """Gives each connection to one of `listeners` a new `protocol()`, over TLS if `tls` is given. It owns the listeners.
 
-    At the limit of files, asyncio's own server logs a traceback for each connection that waits, and starves those that it has.
+    At the limit of files, asyncio's own server logs a traceback for each connection that waits, and starves those that it has. This one
+    closes a stalled TLS handshake, or one of the connections in `logins`.
     """
 
     def __init__(
-        self, listeners: list[socket.socket], protocol: Callable[[], asyncio.Protocol], tls: SSLContext | None, failures: Failures
+        self,
+        listeners: list[socket.socket],
+        protocol: Callable[[], asyncio.Protocol],
+        tls: SSLContext | None,
+        failures: Failures,
+        logins: PendingLogins,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._listeners = listeners
         self._protocol = protocol
         self._tls = tls
-        self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._opening: set[asyncio.Task[None]] = set()
+        self._handshakes = PendingLogins()
+        self._logins = logins
         self._accepting = [Accepting(self._loop, listener, self._take, failures, self._evict) for listener in listeners]
 
     def _take(self, connection: socket.socket) -> None:
         task = self._loop.create_task(self._open(connection))
-        self._opening[task] = None
-        task.add_done_callback(self._opening.pop)
+        self._opening.add(task)
+        task.add_done_callback(self._opening.discard)
+        if self._tls is not None:
+            if len(self._handshakes) >= allowed_connections(len(self._handshakes) + 1):
+                self._handshakes.evict()
+            self._handshakes.add(task, task.cancel)
+            task.add_done_callback(self._handshakes.discard)
 
     def _evict(self) -> None:
-        """Give up the oldest handshake: a port probe that never closes would keep its file for a minute."""
-        for task in islice(self._opening, 1):
-            task.cancel()
+        """Free a file. A real user passes through both stages, so take it from the one in which connections pile up."""
+        max(self._handshakes, self._logins, key=len).evict()
 
     async def _open(self, connection: socket.socket) -> None:
         try:

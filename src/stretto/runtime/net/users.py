@@ -25,6 +25,10 @@ class User(NamedTuple):
     role: str
     password: bytes | None
 
+    def __repr__(self) -> str:
+        """Without the password: a traceback or a log may show it."""
+        return f"<{self.role} {self.name!r}>"
+
 
 class Users:
     """The users of a gateway, by their names."""
@@ -50,15 +54,44 @@ class Users:
 
 
 class RenewedUsers(Users):
-    """The users that `read()` finds in `file`. If the file changes, later logins use its new content."""
+    """The users that `read()` finds in `file`, which is read again when it changes. All have passwords.
+
+    Raises ConfigurationError if there is no user at first. Later, that means that the last one was removed.
+    """
 
     def __init__(self, file: Path, read: Callable[[Path], Users], log: logging.Logger) -> None:
         super().__init__(())
         self._renewed = Renewed([file], partial(read, file), log)
+        if not self.by_name:
+            raise ConfigurationError("names no user", file=file)
+
+    @property
+    def unnamed(self) -> None:
+        return None
 
     @property
     def by_name(self) -> Mapping[bytes, User]:
         return self._renewed.value.by_name
+
+
+class UserChanges:
+    """Tells a gateway when to apply its users to its open connections.
+
+    A file that is rewritten in place is empty or partial for a moment, which must not disconnect anybody. So a change counts only once
+    two polls in a row have seen it.
+    """
+
+    def __init__(self, users: Users) -> None:
+        self._users = users
+        self._seen = self._reported = users.by_name
+
+    def poll(self) -> Mapping[bytes, User] | None:
+        """All users, if they have changed. Call it every second."""
+        previous, self._seen = self._seen, self._users.by_name
+        if self._seen is self._reported or self._seen != previous:
+            return None
+        self._reported = self._seen
+        return self._reported
 
 
 def with_password(password: str | None) -> Users:
@@ -66,12 +99,17 @@ def with_password(password: str | None) -> Users:
     return Users([User(DEFAULT, WRITER, None if password is None else password.encode())])
 
 
-def read_password(file: Path) -> Users:
-    """Only the default user, with the password that a file holds. Raises ConfigurationError."""
+def password_in(file: Path) -> str:
+    """The password that a file holds. Raises ConfigurationError."""
     password = read_text(file).strip()
     if not password:
         raise ConfigurationError("holds no password", file=file)
-    return with_password(password)
+    return password
+
+
+def read_password(file: Path) -> Users:
+    """Only the default user, with the password that a file holds. Raises ConfigurationError."""
+    return with_password(password_in(file))
 
 
 def read_users(file: Path) -> Users:
@@ -85,8 +123,6 @@ def read_users(file: Path) -> Users:
             raise ConfigurationError(f"line {number} is not a name, a role ({' or '.join(ROLES)}) and a password", file=file)
         name, role, password = words
         if name.encode() in users:
-            raise ConfigurationError(f"line {number} names {name} again", file=file)
+            raise ConfigurationError(f"line {number} repeats the name of an earlier line", file=file)
         users[name.encode()] = User(name.encode(), role, password.encode())
-    if not users:
-        raise ConfigurationError("names no user", file=file)
     return Users(users.values())
