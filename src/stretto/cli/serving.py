@@ -17,16 +17,32 @@ from stretto.core.errors import ConfigurationError
 from stretto.runtime.net.users import RenewedUsers, Users, read_password, read_users, with_password
 from stretto.runtime.system.sighup import surviving_hangups
 
+
+class SecretFile(click.Path):
+    """A file of passwords. If it is missing, the error does not quote its name, which may be the password itself."""
+
+    def __init__(self) -> None:
+        super().__init__(path_type=Path)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            Path(value).stat()
+        except OSError as error:
+            reason = f"cannot be read: {error.strerror}; give the path of a file, not its content"
+            raise ConfigurationError(reason, key=None if param is None else param.opts[0]) from None
+        return super().convert(value, param, ctx)
+
+
 access_options = together(
     click.option(
         "--password-file",
-        type=click.Path(path_type=Path),
+        type=SecretFile(),
         help="Require the password in this file.  [default: no password]",
     ),
     click.option(
         "--users",
         "users_file",
-        type=click.Path(path_type=Path),
+        type=SecretFile(),
         help="The users who may connect: a file with a name, a role and a password in each line.",
     ),
     click.option("--certificate", type=click.Path(path_type=Path), help="Serve TLS with this certificate, a PEM file."),

@@ -27,6 +27,11 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str = ""
     insecure: bool = False
 
+    def __repr__(self) -> str:
+        """Without the token and the key, which may be pasted in place of its path: a traceback or a log may show it."""
+        fields = msgspec.structs.asdict(self) | {"token": self.token and "***", "key": self.key and "***"}
+        return f"Http({', '.join(f'{name}={value!r}' for name, value in fields.items())})"
+
     def place(self, own_port: int) -> tuple[str, int]:
         """Return the HTTP host and port of the member whose cluster port is `own_port`. Raises ConfigurationError."""
         host, is_above, distance = self.listen.partition(":+")

@@ -86,6 +86,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from stretto.core.redaction import redact
+
 IN_TURN = "one at a time, each only while stretto status exits with 0"
 """How replicas are restarted without a loss, in the words of every error that advises it."""
 
@@ -101,13 +103,14 @@ class ConfigurationError(StrettoError):
     """A configuration is invalid. The message gives the file, the key, the fault and the remedy.
 
     Parameters: `reason`, a sentence; `key`, the dotted key it is about, if there is one; `file`, the file that holds it, if there is one.
+    Keys and the passwords of URLs are removed from `reason` and `file`.
     """
 
     def __init__(self, reason: str, *, key: str | None = None, file: str | Path | None = None) -> None:
-        self.reason = reason
+        self.reason = redact(reason)
         self.key = key
-        self.file = None if file is None else str(file)
-        super().__init__(": ".join(part for part in (self.file, key, reason) if part))
+        self.file = None if file is None else redact(str(file))
+        super().__init__(": ".join(part for part in (self.file, key, self.reason) if part))
 
     def in_file(self, file: str | Path) -> ConfigurationError:
         """The same error with the name of the file in it."""

@@ -107,11 +107,11 @@ class Connection:
         self._writer.close()
 
 
-async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
+async def connect(url: str, name: str = "", password: str | None = None) -> tuple[Connection, int | None]:
     """Connect to redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. Returns the number of the database, too.
 
     Raises ConfigurationError if the URL is invalid, if the server is unreachable, if the password is wrong or missing, or if the server
-    is older than OLDEST.
+    is older than OLDEST. `password` is for a URL that has none.
     """
     try:
         parts = urlsplit(url)
@@ -120,9 +120,13 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
     except ValueError:
         parts, port, database = urlsplit(""), 0, None
     if parts.scheme not in ("redis", "rediss") or not parts.hostname:
-        raise ConfigurationError(f"{url!r} is not an address like redis://HOST:PORT")
+        raise ConfigurationError("the URL is not an address like redis://HOST:PORT; percent-encode special characters in a password")
     if parts.query or parts.fragment:
         raise ConfigurationError("an address takes no options after ? or #; name the database as in redis://HOST:PORT/DATABASE")
+    if parts.password and password is not None:
+        raise ConfigurationError("the URL has a password too; leave one of the two out", key="--password-file")
+    if password is None and (parts.username or parts.password is not None):
+        password = unquote(parts.password or "")
     name = name or f"{parts.hostname}:{port}"
     try:
         streams = await asyncio.open_connection(parts.hostname, port, ssl=True if parts.scheme == "rediss" else None)
@@ -131,14 +135,15 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
         raise ConfigurationError(f"{name} cannot be reached: {reason}") from None
     connection = Connection(name, *streams)
     try:
-        if parts.username or parts.password is not None:
+        if password is not None:
             user = [unquote(parts.username)] if parts.username else []
-            [reply] = await connection.attempt([("AUTH", *user, unquote(parts.password or ""))])
+            [reply] = await connection.attempt([("AUTH", *user, password)])
             if isinstance(reply, ReplyError):
-                raise ConfigurationError(f"{name} does not accept the password: {reply}")
+                refusal = str(reply).partition(", with args")[0]  # a server that lacks AUTH quotes its arguments
+                raise ConfigurationError(f"{name} does not accept the password: {refusal}")
         [facts] = await connection.attempt([("INFO", "server")])
         if isinstance(facts, ReplyError):
-            hint = "; give the password as redis://:PASSWORD@HOST:PORT" if str(facts).startswith("NOAUTH") else ""
+            hint = "; give the password as redis://:PASSWORD@HOST:PORT, or with --password-file" if str(facts).startswith("NOAUTH") else ""
             raise ConfigurationError(f"{name} refuses: {facts}{hint}")
         version = facts.partition(b"redis_version:")[2].split(b"\r\n")[0].decode()
         if not version or int(version.partition(".")[0]) < OLDEST:
