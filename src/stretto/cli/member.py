@@ -17,6 +17,7 @@ from stretto.cli.options import MemberPlace, json_option, source_option
 from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ClusterUrl, ConfigSource
 from stretto.core.errors import IN_TURN, NO_MAJORITY_REMEDY, ClusterUnavailable, StrettoError
+from stretto.core.hosts import address_text
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -188,7 +189,10 @@ def _change(
     from stretto.catalog import protocol_for
     from stretto.core.config import Member
     from stretto.runtime.admin.discovery import present_members
+    from stretto.runtime.admin.metrics import require_admin
+    from stretto.runtime.net.sockets import check_ip_version
 
+    require_admin(config, "change the members")
     if protocol_for(config).observer is None:
         raise click.UsageError(
             f"the protocol {config.protocol} cannot change its members; stop its writers, and restore a backup elsewhere"
@@ -196,6 +200,7 @@ def _change(
     places = tuple(dict.fromkeys(wanted))
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
+    check_ip_version(config, [host for host, _ in new])
     msgspec.structs.replace(config, replicas=tuple(Member(*address) for address in places)).validate()
     began, epoch, timeout, has_begun = time.monotonic(), config.epoch_number, _ProgressTimeout(timeout_s), False
     while config.places != places:
@@ -404,4 +409,4 @@ def with_members(text: str, config: ClusterConfig) -> str:
 
 
 def _text(address: Any) -> str:
-    return f"{address[0]}:{address[1]}"
+    return address_text(*address)

@@ -19,6 +19,7 @@ from zlib import crc32
 from hiredis import Reader, ReplyError, pack_command
 
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
 
 Command: TypeAlias = tuple[Any, ...]
 """Words as bytes, text or integers; the second is the key, if there is one."""
@@ -127,7 +128,7 @@ async def connect(url: str, name: str = "", password: str | None = None) -> tupl
         raise ConfigurationError("the URL has a password too; leave one of the two out", key="--password-file")
     if password is None and (parts.username or parts.password is not None):
         password = unquote(parts.password or "")
-    name = name or f"{parts.hostname}:{port}"
+    name = name or address_text(parts.hostname, port)
     try:
         streams = await asyncio.open_connection(parts.hostname, port, ssl=True if parts.scheme == "rediss" else None)
     except OSError as error:

@@ -8,6 +8,7 @@ import select
 from collections.abc import Callable, Iterable
 from typing import cast
 
+from stretto.core.hosts import address_text
 from stretto.redis.resp.replies import Push, Reply, encode
 from stretto.runtime.net.listener import keep_alive
 
@@ -58,7 +59,7 @@ class Outlet(asyncio.Protocol):
         keep_alive(transport.get_extra_info("socket"))
         peer = transport.get_extra_info("peername")
         here = transport.get_extra_info("sockname")
-        self.address, self.local_address = (f"{end[0]}:{end[1]}" if isinstance(end, tuple) else "unix" for end in (peer, here))
+        self.address, self.local_address = (address_text(*end[:2]) if isinstance(end, tuple) else "unix" for end in (peer, here))
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_closing = True

@@ -21,6 +21,8 @@ from time import sleep
 from typing import Any, NamedTuple
 
 from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
+from stretto.runtime.net.addresses import listening_family
 from stretto.runtime.net.host_header import is_allowed_host
 
 _MAX_CONNECTIONS = 16
@@ -71,7 +73,7 @@ class WebServer:
         try:
             self._server = _Server(address, handler, tls, log)
         except OSError as error:
-            raise ConfigurationError(f"cannot listen on {address[0]}:{address[1]}: {error.strerror or error}", key=key) from None
+            raise ConfigurationError(f"cannot listen on {address_text(*address)}: {error.strerror or error}", key=key) from None
         self.port: int = self._server.server_address[1]
 
     def _serve(self) -> None:
@@ -98,8 +100,7 @@ class _Server(ThreadingTCPServer):
     block_on_close = False
 
     def __init__(self, address: tuple[str, int], handler: type[_Handler], tls: ssl.SSLContext | None, log: logging.Logger) -> None:
-        if ":" in address[0]:
-            self.address_family = socket.AF_INET6
+        self.address_family = listening_family(address[0])
         self._tls = tls
         self._log = log
         self._open: deque[socket.socket] = deque()
