@@ -141,7 +141,7 @@ def test_only_the_key_of_an_admin_reads(home, start_stretto, role):
     assert outcome(["keys", "client", f"our-{role}", "--role", role], home)[0] == 0
     process = start_stretto("data", "list", "tags", cwd=home, env={**os.environ, "STRETTO_KEYS": f"our-{role}.keys"})
     output, errors = process.communicate(timeout=60)
-    assert (process.returncode, bool(output), "admin's key" in errors) == ((0, True, False) if role == "admin" else (1, False, True))
+    assert (process.returncode, bool(output), "an admin" in errors) == ((0, True, False) if role == "admin" else (1, False, True))
 
 
 def test_caller_of_a_gateway_with_the_keyring_cannot_read(home, data, start_stretto):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hosting import local_config
 from stretto.cli.main import run
 from stretto.core.config import KEYS_VARIABLE
 from stretto.core.errors import ConfigurationError
@@ -33,6 +34,25 @@ def test_a_rotation_has_three_steps(capsys: pytest.CaptureFixture[str]) -> None:
     assert (sorted(before.secrets), sorted(after.secrets), after.used) == ([1], [2], 2)
     assert [path.name for path in Path().iterdir() if os.stat(path).st_mode & 0o077] == []
     assert "run this again" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_known", "warns"), [(["shop"], True, True), (["shop", "--role", "writer"], True, False), (["other"], False, False)]
+)
+def test_new_key_of_a_known_name_mentions_the_earlier_ones(arguments, is_known, warns, capsys, caplog):
+    assert run(["keys", "client", *arguments, "--out", "new.keys"]) == 0
+    output = capsys.readouterr().out
+    assert "for the writer" in output
+    assert ("stay valid" in output, "--role" in caplog.text) == (is_known, warns)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("line", ["log skip 1:1", "leader move", "upgrade", "data list", "member add 127.0.0.1:1 127.0.0.1:2"])
+def test_command_that_needs_an_admin_says_so_without_a_leader(line, capsys, monkeypatch):
+    monkeypatch.setattr("stretto.runtime.admin.discovery.present_members", lambda config: (config, []))
+    Path("cluster.toml").write_text(local_config(3, protocol="adaptive", keys="shop.keys").to_toml())
+    assert run(line.split()) == 1
+    assert "only an admin may" in capsys.readouterr().err
 
 
 def test_files_are_shown_without_secrets(capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,6 +20,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.data_reads import Containers, DataAnswer, DataRequest, ListItems, Page, Refusal
 from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.replication.clients.data import DataClient
+from stretto.runtime.admin.metrics import require_admin
 from stretto.runtime.admin.status import ask_members, leader_of, role_of, statuses_of
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.key_file import keys_of
@@ -70,6 +71,7 @@ class DataSource:
 def open_data(source: ConfigSource) -> Iterator[DataSource]:
     """Connect to a cluster. Raises StrettoError."""
     config = load_present(source)
+    require_admin(config, "read the data")
     passed_over, keys = _unfit_replicas(config), keys_of(config)
     by = encodable(f"{'no key' if keys is None else keys.name}, user {os.getuid()} at {socket.gethostname()}")
     with asyncio.Runner() as runner:

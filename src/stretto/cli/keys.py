@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import logging
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
@@ -79,6 +81,12 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
         write_keys(file, client_key(members, Role[role.upper()], name), new=True)
         write_keys(ring, with_name(members, name))
     echo(f'{file} written, for the {role} {name!r}. Add to its configuration: keys = "{file.name}"')
+    if name in members.made:
+        echo(f"Earlier keys of {name!r} stay valid, with their own roles, until the name is revoked or a rotation removes them.")
+        if click.get_current_context().get_parameter_source("role") is ParameterSource.DEFAULT:
+            logging.getLogger("stretto.keys").warning(
+                "warning: without --role, the new key of %r is a writer's, whatever its earlier keys are; pass --role to choose", name
+            )
 
 
 @command.command()

@@ -41,8 +41,10 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
     leader_timeout_ms. Exit status 1 if another replica leads afterwards.
     """
     from stretto.replication.messages import TransferLeadership, TransferReply
+    from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(source)
+    require_admin(config, "move the leader")
     if index is not None and index >= config.n:
         raise click.UsageError(f"there is no replica {index}: the replicas are 0 to {config.n - 1}")
     if config.n == 1:

@@ -65,8 +65,10 @@ def command(operation: str | None, source: ConfigSource, timeout: float, as_json
     Skipping the call of a timer holds all timers of its container, until `stretto log resume`.
     """
     from stretto.catalog import protocol_for
+    from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(source)
+    require_admin(config, "skip an operation")
     protocol_for(config)
     found = _find(config)
     name, stuck = _choose(found, operation)

@@ -43,8 +43,10 @@ def command(source: ConfigSource, cluster: bool, without: tuple[int, ...], timeo
     Exit status 1 if the version is not active afterwards.
     """
     from stretto.catalog import protocol_for
+    from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(source)
+    require_admin(config, "upgrade a cluster")
     protocol_for(config)
     for index in without:
         if index >= config.n:
