@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from stretto.client.misuse import StateGuard, Unpicklable
+from stretto.client.misuse import StateGuard, Unpicklable, warn_if_state
 from stretto.core.errors import ApplicationError, ClusterReset, OperationFailed, OutcomeUnknown
 from stretto.core.state_machine import FAILURE
 from stretto.services.service import Service, ServiceCodec
@@ -123,24 +123,24 @@ class ServiceProxy(StateGuard):
     """An object with the methods and class constants of a service; each method is a call."""
 
     def __init__(self, call: Callable[..., Any], service: type) -> None:
-        vars(self).update(_call=call, _service=service)  # faster than `__setattr__`
+        vars(self).update(_call=call, __stretto_service__=service)  # faster than `__setattr__`
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # Python asks for these; `copy` does so before the object has a service
             raise AttributeError(name)
-        member = getattr(self._service, name)
+        member = getattr(self.__stretto_service__, name)
         if not callable(member) or isinstance(member, type):
-            if self._is_state(name):
-                self._log_once(f"a proxy cannot read {self._service.__name__}.{name}, which only the replicas have; call a @query")
+            warn_if_state(self, name, "a proxy cannot read {}, which only the replicas have; call a @query")
             return member
         method = vars(self)[name] = described_as(member, partial(self._call, member))  # cached: later lookups bypass `__getattr__`
         return method
 
     def __dir__(self) -> list[str]:
-        return [name for name in dir(self._service) if hasattr(getattr(self._service, name, None), "__stretto_mark__")]
+        service = self.__stretto_service__
+        return [name for name in dir(service) if hasattr(getattr(service, name, None), "__stretto_mark__")]
 
     def __repr__(self) -> str:
-        return f"<proxy of {self._service.__name__}>"
+        return f"<proxy of {self.__stretto_service__.__name__}>"
 
 
 class AsyncService(ServiceProxy):

@@ -46,25 +46,27 @@ class Unpicklable:
 class StateGuard:
     """The base of an object that stands in for a service, but lacks its state. It logs each kind of misuse once per attribute.
 
-    An exception, or a Python warning under `-W error`, would break `hasattr` and `mock.patch.object`.
+    An exception, or a Python warning under `-W error`, would break `hasattr` and `mock.patch.object`. Its own attributes have
+    names that no operation can have.
     """
 
-    _service: type = object
-    _logged: frozenset[str] = frozenset()
+    __stretto_service__: type = object
+    __stretto_logged__: frozenset[str] = frozenset()
 
     def __setattr__(self, name: str, value: Any) -> None:
-        if not name.startswith("_") and self._is_state(name):
-            self._log_once(f"assigning {self._service.__name__}.{name} changes only this proxy, not the service; call an @operation")
+        if not name.startswith("_"):
+            warn_if_state(self, name, "assigning {} changes only this proxy, not the service; call an @operation")
         super().__setattr__(name, value)
 
-    def _is_state(self, name: str) -> bool:
-        """Whether the attribute belongs to the service's instance: a property, or something that it assigns, such as a container."""
-        member = getattr(self._service, name, None)
-        return not callable(member) and (hasattr(type(member), "__get__") or name in _assigned_by(self._service))
 
-    def _log_once(self, text: str) -> None:
-        if text not in self._logged:
-            self._logged |= {text}
+def warn_if_state(guard: StateGuard, name: str, template: str) -> None:
+    """Log once if the attribute belongs to the service's instance: a property, or something that it assigns, such as a container."""
+    service = guard.__stretto_service__
+    member = getattr(service, name, None)
+    if not callable(member) and (hasattr(type(member), "__get__") or name in _assigned_by(service)):
+        text = template.format(f"{service.__name__}.{name}")
+        if text not in guard.__stretto_logged__:
+            guard.__stretto_logged__ |= {text}
             logger.warning(text, stacklevel=3)
 
 

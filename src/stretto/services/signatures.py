@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from types import CodeType, NoneType
@@ -314,7 +314,7 @@ def _runners(
     name: str,
     mark: Mark,
     method: Callable[..., Any],
-    parameters: Iterable[str],
+    parameters: Collection[str],
     result_type: Any,
     decode: Callable[[bytes], Any],
     encode_result: Callable[[Any], bytes],
@@ -335,9 +335,30 @@ def _runners(
         exec(compile(source, RUN, "exec"), names, defined)
         return defined["run"]
 
-    invocation = f"method({', '.join(['service', *(f'call.{field}' for field in parameters)])})"
+    invocation = _invocation(method, parameters)
     if result_type is NoneType and not mark.is_query:
         run = generate(f"result = {invocation}", "if result is None: return NIL", "result = encode(result)")
     else:
         run = generate(f"result = encode({invocation})")
     return run, generate(f"result = (lambda service, call: encode({invocation}))(service, call)")
+
+
+def _invocation(method: Callable[..., Any], parameters: Collection[str]) -> str:
+    """The expression that calls a method.
+
+    With `functools.wraps`, an override from before a `gated_parameter` claims to have that parameter. From cluster version 4 on, it is
+    called without it unless the caller passes it. In version 3 such calls failed, and must fail again in a replay.
+    """
+    arguments = ["service", *(f"call.{field}" for field in parameters)]
+    whole = f"method({', '.join(arguments)})"
+    gated = getattr(method, "__stretto_gated__", None)
+    if gated not in parameters or _accepts(method, len(arguments)):
+        return whole
+    return f"method({', '.join(arguments[:-1])}) if call.{gated} is None and service.__stretto_context__.cluster_version >= 4 else {whole}"
+
+
+def _accepts(function: Any, count: int) -> bool:
+    """Whether a function really takes this many arguments. A wrapper with `*args` is taken to pass them on."""
+    while (code := getattr(function, "__code__", None)) and code.co_flags & inspect.CO_VARARGS:
+        function = getattr(function, "__wrapped__", None)
+    return code is None or code.co_argcount >= count

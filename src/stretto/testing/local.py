@@ -30,7 +30,7 @@ class Local(StateGuard):
     """
 
     def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = False) -> None:
-        self._service = service_class
+        self.__stretto_service__ = service_class
         self._machine = newest(service_class, _START_NS)
         self._machine.on_mistake = self._keep_mistake
         self._inspector = CallInspector(self._machine)
