@@ -18,6 +18,7 @@ from types import CodeType
 from stretto.core.errors import ApplicationError, NotActive, ResultTooLarge
 from stretto.core.results import LARGE
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, encode
+from stretto.services.bases import missing_state
 from stretto.services.interruption import RUN, is_interrupt
 
 _SHALLOW = 100
@@ -107,6 +108,8 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
         text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({location})" if location else "")
         if type(error) in (AttributeError, TypeError) and getattr(error, "__notes__", None) == [UPGRADE_NOTE]:
             text += f"; {UPGRADE_NOTE}"
+        elif type(error) is AttributeError and type(error.name) is str and (cause := missing_state(error.obj).get(error.name)):
+            text += f"; {cause}"
     max_bytes = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
     return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:max_bytes].decode("utf-8", "ignore")))
 

@@ -12,8 +12,11 @@ from collections.abc import Iterator
 from itertools import pairwise
 from types import FunctionType, ModuleType
 from typing import Any
+from weakref import WeakSet
 
 from stretto.core.state_machine import mutable_attribute_warning
+from stretto.services.bases import missing_state
+from stretto.services.failures import logger
 from stretto.services.signatures import restored_of
 from stretto.services.undo_log import Container
 from stretto.services.versions import code_version, first_version, is_service_class
@@ -23,6 +26,8 @@ _COMBINING = "stretto.services.combine"
 
 _DEPTH = 5
 """The longest path from a constant to a container that is searched, in references."""
+
+_logged: WeakSet[type] = WeakSet()
 
 
 def warn_of_definition(service: Any) -> None:
@@ -37,6 +42,7 @@ def warn_of_instance(service: Any, mutable_attributes: list[str]) -> None:
     for attribute in mutable_attributes:
         warnings.warn(mutable_attribute_warning(attribute), stacklevel=1)
     _warn_of_replaced_methods(type(service))
+    _log_skipped_hooks(service)
     context = service.__stretto_context__
     for container in context.containers.values():
         _warn_of_hidden_storage(type(container))
@@ -47,6 +53,24 @@ def warn_of_instance(service: Any, mutable_attributes: list[str]) -> None:
         if id(value) not in own and _leads_to_container(value, set(own)):
             reason = "which is not stored: it is of another service, or its attribute was assigned again, as by a second call of __init__"
             warnings.warn(f"{type(service).__name__}.{name} refers to a container {reason}", stacklevel=1)
+
+
+def _log_skipped_hooks(service: Any) -> None:
+    """Name each `__init__` and `upgrade` that does not run, once for a class. `warnings.warn` would fail programs under `-W error`."""
+    if type(service) not in _logged:
+        _logged.add(type(service))
+        for text in (*dict.fromkeys(missing_state(service).values()), *_idle_upgrades(type(service))):
+            logger.warning(text)
+
+
+def _idle_upgrades(service: Any) -> Iterator[str]:
+    """Only a later version runs `upgrade`. Version 1 may use the name for an operation, or for a helper with other parameters."""
+    for base in service.__mro__ if code_version(service) == 1 else ():
+        method = vars(base).get("upgrade")
+        if inspect.isfunction(method) and not hasattr(method, "__stretto_mark__") and not base.__module__.startswith("stretto."):
+            parameters = [*inspect.signature(method).parameters]
+            if len(parameters) == 2 and parameters[1].lstrip("_").startswith(("old", "previous", "from", "version")):
+                yield f"{base.__name__}.upgrade has not run, since the service has only version 1; to run it, write version = 2"
 
 
 def _warn_of_hidden_storage(kind: type[Container]) -> None:
@@ -76,7 +100,7 @@ def _warn_of_replaced_methods(service: Any) -> None:
     """Warn of methods that were replaced after the class was made. Calls run the original ones."""
     for name, method in service.__stretto_methods__.items():
         if getattr(getattr(service, name, None), "__code__", None) is not method.code:
-            reason = "as by a class decorator, and replicas ignore that; decorate the method itself"
+            reason = "as by a class decorator, and replicas ignore that; decorate the method itself. After %autoreload, restart the kernel"
             warnings.warn(f"{service.__name__}.{name} was replaced after its class was made, {reason}", stacklevel=1)
 
 
