@@ -27,7 +27,7 @@ from stretto.core.data_reads import (
     Refusal,
 )
 from stretto.core.state_machine import encode
-from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
+from stretto.services.containers import AfterPrefix, Cell, List, Map, SortedMap, SortedSet
 from stretto.services.encoded_containers import mutable_type_of
 from stretto.services.interruption import is_interrupt
 from stretto.services.sharded_dict import keys_in_bucket
@@ -122,7 +122,7 @@ class _Reader:
             if not isinstance(prefix, str | bytes | tuple):
                 return Refusal(f"keys of type {self._key_type._name} have no prefix; use --start and --stop", is_wrong_use=True)
             start = prefix if start is None else max(start, prefix)
-            stop = _AfterPrefix(prefix) if stop is None else min(stop, _AfterPrefix(prefix))
+            stop = AfterPrefix(prefix) if stop is None else min(stop, AfterPrefix(prefix))
         cursor = self._cursor(request.cursor)
         return cursor if isinstance(cursor, Refusal) else self._page(cursor, start, stop, request.reverse)
 
@@ -199,16 +199,3 @@ def _converted(data: Any, example: Any) -> Any:
     if isinstance(example, tuple) and len(parts) > len(example):
         raise ValueError("more parts than a key has")
     return tuple(map(_converted, parts, example))
-
-
-class _AfterPrefix:
-    """A bound between the keys that have a prefix and all greater ones."""
-
-    def __init__(self, prefix: str | bytes | tuple[Any, ...]) -> None:
-        self._prefix = prefix
-
-    def __lt__(self, key: Any) -> bool:
-        return bool(self._prefix < key[: len(self._prefix)])
-
-    def __gt__(self, key: Any) -> bool:
-        return not self < key

@@ -286,10 +286,11 @@ class SortedMap(Map[K, V], Generic[K, V]):
         _check(self._key_type, start, stop, None)
         return self._order.count(start, stop)
 
-    def prefix(self, prefix: Bound[K], *, limit: int | None = None) -> list[tuple[K, V]]:
-        """Return the first `limit` pairs whose key (bytes, str or a tuple) begins with `prefix`, in order."""
+    def prefix(self, prefix: Bound[K], *, limit: int | None = None, reverse: bool = _MISSING) -> list[tuple[K, V]]:
+        """Return the first `limit` pairs whose key (bytes, str or a tuple) begins with `prefix`, in order; with `reverse`, descending."""
+        reverse = _gated_reverse(self, "SortedMap", reverse)
         self._key_type.check_bound(prefix)
-        return [(key, self._items[key]) for key in _prefix(self._order, prefix, limit)]
+        return [(key, self._items[key]) for key in _prefix(self._order, prefix, limit, reverse)]
 
     def state(self) -> Any:
         return self.items()
@@ -321,9 +322,34 @@ def _check(keys: ValueType, start: Any, stop: Any, limit: Any) -> None:
         keys.check_bound(stop)
 
 
-def _prefix(order: OrderedKeys, prefix: Any, limit: int | None) -> Iterator[Any]:
+def _gated_reverse(container: Container, kind: str, reverse: bool) -> bool:
+    """`prefix` takes `reverse` from cluster version 4 on. A logged call that passed it earlier, even as False, must fail again."""
+    if reverse is _MISSING:
+        return False
+    if not has_gated_methods(container, since=4):
+        error = TypeError(f"{kind}.prefix() got an unexpected keyword argument 'reverse'")
+        error.add_note(UPGRADE_NOTE)
+        raise error
+    return reverse
+
+
+def _prefix(order: OrderedKeys, prefix: Any, limit: int | None, reverse: bool) -> Iterator[Any]:
     size = len(prefix)
-    return islice(takewhile(lambda key: key[:size] == prefix, order.span(prefix)), limit)
+    keys = order.span(prefix, AfterPrefix(prefix), reverse=True) if reverse else order.span(prefix)
+    return islice(takewhile(lambda key: key[:size] == prefix, keys), limit)
+
+
+class AfterPrefix:
+    """A bound between the keys that have a prefix and all greater ones."""
+
+    def __init__(self, prefix: str | bytes | tuple[Any, ...]) -> None:
+        self._prefix = prefix
+
+    def __lt__(self, key: Any) -> bool:
+        return bool(self._prefix < key[: len(self._prefix)])
+
+    def __gt__(self, key: Any) -> bool:
+        return not self < key
 
 
 class SortedSet(Container, Generic[K]):
@@ -417,10 +443,11 @@ class SortedSet(Container, Generic[K]):
         _check(self._type, start, stop, None)
         return self._order.count(start, stop)
 
-    def prefix(self, prefix: Bound[K], *, limit: int | None = None) -> list[K]:
-        """Return the first `limit` members (bytes, str or tuples) that begin with `prefix`, in order."""
+    def prefix(self, prefix: Bound[K], *, limit: int | None = None, reverse: bool = _MISSING) -> list[K]:
+        """Return the first `limit` members (bytes, str or tuples) that begin with `prefix`, in order; with `reverse`, descending."""
+        reverse = _gated_reverse(self, "SortedSet", reverse)
         self._type.check_bound(prefix)
-        return list(_prefix(self._order, prefix, limit))
+        return list(_prefix(self._order, prefix, limit, reverse))
 
     def clear(self) -> None:
         """Remove everything."""

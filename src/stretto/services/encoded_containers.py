@@ -173,8 +173,8 @@ class SortedMap(Map, containers.SortedMap[Any, Any]):
     def range(self, start: Any = None, stop: Any = None, *, limit: int | None = None, reverse: bool = False) -> list[tuple[Any, Any]]:
         return self._decoded(super().range(start, stop, limit=limit, reverse=reverse))
 
-    def prefix(self, prefix: Any, *, limit: int | None = None) -> list[tuple[Any, Any]]:
-        return self._decoded(super().prefix(prefix, limit=limit))
+    def prefix(self, prefix: Any, *, limit: int | None = None, reverse: bool = _MISSING) -> list[tuple[Any, Any]]:
+        return self._decoded(super().prefix(prefix, limit=limit, reverse=reverse))
 
     def _decoded(self, pairs: list[tuple[Any, Raw]]) -> list[tuple[Any, Any]]:
         return [(key, Map.__getitem__(self, key)) for key, _ in pairs]

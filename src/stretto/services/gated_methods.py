@@ -13,10 +13,10 @@ from stretto.services.undo_log import Container
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def has_gated_methods(container: Container) -> bool:
-    """Whether the container has these methods. It always does in `__init__`, which is not logged."""
+def has_gated_methods(container: Container, since: int = 2) -> bool:
+    """Whether the container has the methods of cluster version `since`. It always does in `__init__`, which is not logged."""
     context = container._service_context()
-    return context is None or not context.is_initialized or context.cluster_version >= 2
+    return context is None or not context.is_initialized or context.cluster_version >= since
 
 
 def gated(method: F) -> F:
