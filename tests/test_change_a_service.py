@@ -13,7 +13,7 @@ from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
 
 PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
-OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
+*_, OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
 
 
 @pytest.mark.thorough

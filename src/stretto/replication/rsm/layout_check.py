@@ -19,12 +19,15 @@ class LayoutCheck:
         self._check: Callable[[bytes], None] | None = None
         self._factory_check: Callable[[bytes], None] | None = None
         self._assembly = Assembly()
+        self.layout = b""
+        """That of the last checkpoint."""
         self.added_fields: list[str] = []
         """The fields that the writer of the last checkpoint did not have."""
 
     def add(self, chunk: StoredChunk) -> None:
         """Raises LossyEdit, or another msgspec.DecodeError if the chunk is malformed."""
         if not chunk.place:
+            self.layout = chunk.layout
             self._check, self._assembly = self._code.loss_check(chunk.layout), Assembly()
             self.added_fields = self._code.added_fields(chunk.layout)
             self._factory_check = self._code.factory_check(chunk.layout) if self.added_fields else None
