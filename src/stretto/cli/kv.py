@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import sys
 from collections.abc import Callable
 from shlex import quote
@@ -50,6 +51,13 @@ class Store:
         except ValueError:
             raise click.UsageError(f"{text!r} is not hexadecimal") from None
 
+    def encode_value(self, text: str) -> bytes:
+        """`encode` for a value to store. It warns of a dash that seems to mean standard input."""
+        value = self.encode(text)
+        if text == "-" and _has_piped_input():
+            echo('warning: the value is a dash, and standard input is not read; to store that, write -- "$(cat)" for the dash', err=True)
+        return value
+
     def decode(self, data: bytes) -> str:
         """Format a key or value for printing."""
         if self._as_hex:
@@ -93,6 +101,14 @@ class Store:
         return 1
 
 
+def _has_piped_input() -> bool:
+    """Whether standard input is a pipe, socket or file, rather than a terminal or /dev/null."""
+    try:
+        return sys.stdin is not None and not stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)
+    except OSError:
+        return False
+
+
 def _options(function: Command) -> Command:
     """The options of every command here; the command gets a `store`."""
 
@@ -123,7 +139,7 @@ def get(store: Store, key: str) -> int:
 @_options
 def put(store: Store, key: str, value: str) -> None:
     """Set the value of KEY."""
-    store.call("put", store.encode(key), store.encode(value))
+    store.call("put", store.encode(key), store.encode_value(value))
     store.show(None, None)
 
 
@@ -144,7 +160,7 @@ def delete(store: Store, key: str) -> int:
 @_options
 def append(store: Store, key: str, value: str) -> None:
     """Append VALUE to the value of KEY; prints the new length in bytes."""
-    length = store.call("append", store.encode(key), store.encode(value))
+    length = store.call("append", store.encode(key), store.encode_value(value))
     store.show(length, str(length))
 
 
@@ -158,7 +174,7 @@ def cas(store: Store, key: str, values: tuple[str, ...], absent: bool) -> int:
     if len(values) != (1 if absent else 2):
         raise click.UsageError("give KEY VALUE with --absent" if absent else "give KEY EXPECTED VALUE, or KEY VALUE with --absent")
     expected = None if absent else store.encode(values[0])
-    if not store.call("compare_and_set", store.encode(key), expected, store.encode(values[-1])):
+    if not store.call("compare_and_set", store.encode(key), expected, store.encode_value(values[-1])):
         return store.fail(False, f"{key!r} has a value; nothing changed" if absent else f"{key!r} is not {values[0]!r}; nothing changed")
     store.show(True, None)
     return 0
