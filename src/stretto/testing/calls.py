@@ -80,6 +80,12 @@ class OtherProcess:
         raise RuntimeError(f"another process could not import and run {self._class.__qualname__}:\n{errors}")
 
 
+def is_interactive(service_class: type[Service]) -> bool:
+    """Whether a service is defined in a notebook or shell, from which no other process can import it."""
+    module, _ = _home_of(service_class)
+    return module.__name__ == "__main__" and not os.path.isfile(getattr(module, "__file__", None) or "")
+
+
 def _home_of(service_class: type[Service]) -> tuple[ModuleType, str]:
     """The module that has a service, and its name there. Raises TypeError if a combined service has none."""
     if service_class.__module__ != combine.__module__:

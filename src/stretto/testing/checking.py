@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from itertools import chain, islice
 from time import process_time
 from typing import TYPE_CHECKING
@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING
 from stretto.core.errors import ApplicationError, OperationFailed
 from stretto.core.state_machine import FAILURE, Interrupted, Undo
 from stretto.core.timers import CALL_PREFIX, DueTimer
+from stretto.services.failures import logger
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, newest
-from stretto.testing.calls import Call, OtherProcess
+from stretto.testing.calls import Call, OtherProcess, is_interactive
 from stretto.testing.time_limit import TimeLimit
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ def check_service(
 
     A UserWarning says which methods never succeeded, since little was checked of them, and whether the time was too short.
 
+    For a class in a notebook, the other process is left out, and a logged warning says so.
+
     The class must be defined at the top level of its module, so that the other process can import it; else TypeError is raised. Raises
     ValueError if `arguments` names no method or parameter of the service, ImportError if hypothesis is not installed.
     """
@@ -74,7 +77,7 @@ def check_service(
     timer_calls = [CALL_PREFIX + name for name in sample.timer_schedule.active] if sample.timer_schedule else []
     codec.methods = codec.methods | {name: sample.timer_methods[name] for name in timer_calls}  # these are inserted, and not drawn
     progress = _Progress(codec, max_examples, max_seconds)
-    with OtherProcess(service_class) as other, TimeLimit(operation_seconds) as limit:
+    with _other_process(service_class) as other, TimeLimit(operation_seconds) as limit:
 
         @hypothesis.seed(seed)
         @hypothesis.settings(
@@ -109,6 +112,18 @@ def check_service(
             raise
     for text in progress.shortcomings():
         warnings.warn(f"{service_class.__name__}: {text}", stacklevel=2)
+
+
+def _other_process(service_class: type[Service]) -> OtherProcess | nullcontext[None]:
+    other = OtherProcess(service_class)
+    if not is_interactive(service_class):
+        return other
+    logger.warning(
+        "%s is not checked with another hash seed and time zone, since no other process can import it from a notebook or shell;"
+        " move it to a file for that check",
+        service_class.__name__,
+    )
+    return nullcontext()
 
 
 def _with_timers(service_class: type[Service], codec: ServiceCodec, drawn: Sequence[Call]) -> list[Call]:
@@ -198,7 +213,7 @@ class _Trial:
         self._has_written: list[bool] = []
         self._snapshots: list[bytes] = []
 
-    def run(self, other: OtherProcess) -> None:
+    def run(self, other: OtherProcess | None) -> None:
         machine = newest(self._class)
         undos = self._execute_first(machine)
         self._check_undo(machine, undos)
@@ -206,6 +221,8 @@ class _Trial:
         _call_below(sys.getrecursionlimit() // 2, lambda: self._check_same(newest(self._class), 0, "on a deeper stack"))
         self._check_detours(newest(self._class))
         self._check_restored(newest(self._class))
+        if other is None:
+            return
         results, last = other.execute(self._operations)
         for position, result in enumerate(results):
             self._check_result(position, result, "in a process with another hash seed and time zone")
