@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from stretto.runtime.net import mmsg
-from stretto.runtime.net.addresses import endpoint_to_int
+from stretto.runtime.net.addresses import endpoint_to_int, family_of
+from support.ipv6_networks import needs_ipv6
 
 FORMS: list[tuple[type[mmsg.PlainReceiver], mmsg.Send]] = [(mmsg.PlainReceiver, mmsg.plain_send_many)]
 if mmsg.BATCHED:
@@ -25,11 +26,12 @@ def form(request: pytest.FixtureRequest) -> Any:
     return request.param
 
 
-@pytest.fixture
-def sockets() -> Iterator[tuple[socket.socket, socket.socket]]:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+@pytest.fixture(params=["127.0.0.1", pytest.param("::1", marks=needs_ipv6)])
+def sockets(request: pytest.FixtureRequest) -> Iterator[tuple[socket.socket, socket.socket]]:
+    family = family_of(request.param)
+    with socket.socket(family, socket.SOCK_DGRAM) as one, socket.socket(family, socket.SOCK_DGRAM) as other:
         for sock in (one, other):
-            sock.bind(("127.0.0.1", 0))
+            sock.bind((request.param, 0))
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
         yield one, other
 
@@ -72,6 +74,7 @@ def test_datagrams_that_cannot_be_sent_are_skipped(form: Any, sockets: tuple[soc
     port_0 = good >> 16 << 16
     broadcast = 0xFFFFFFFF << 16 | 9
     hopeless = [(port_0, b"x"), (broadcast, b"x"), (good, bytes(70_000)), (-1, b"x"), (1 << 48, b"x"), (1 << 80, b"x")]
+    hopeless += [(-good, b"x"), (good | 1 << 145, b"x"), (good | 1 << 200, b"x")]
     datagrams = [datagram for number, bad in enumerate(hopeless * 30) for datagram in (bad, (good, b"%d" % number))]
     assert send_many(one, datagrams) == len(hopeless) * 30
     assert [data for _, data in drain(make_receiver(other, 64, 100), other)] == [b"%d" % number for number in range(len(hopeless) * 30)]
