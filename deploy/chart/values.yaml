@@ -50,6 +50,9 @@ terminationGracePeriodSeconds: 600
 
 clusterDomain: cluster.local
 
+# IPv6 if the pods have no IPv4 addresses. Keep IPv4 if they have both.
+ipFamily: IPv4
+
 # For replicas and gateways.
 env: []
 nodeSelector: {}

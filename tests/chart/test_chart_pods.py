@@ -13,6 +13,7 @@ from pods import Pod
 import redis
 from stretto.cli.main import run
 from stretto.lab.torture.namespaces import CLIENTS
+from support.ipv6_networks import ipv6_address, needs_ipv6, switch_to_ipv6
 from waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("network", [4], indirect=True)]
@@ -27,6 +28,7 @@ class Release:
     def __init__(self, network, directory, secrets):
         self.pods = {}
         self.secrets = secrets
+        self.next_address = network.move
         self._network = network
         self._directory = directory
 
@@ -58,7 +60,7 @@ class Release:
             print(f"--- {pod.name} at {pod.address}\n{pod.log}")
 
     def _start(self, host, workload, name):
-        self.pods[host] = Pod(workload, name, self._network.command(host), self._network.move(host), self.secrets, self._directory)
+        self.pods[host] = Pod(workload, name, self._network.command(host), self.next_address(host), self.secrets, self._directory)
         return self.pods[host]
 
 
@@ -199,6 +201,25 @@ def test_redis_gateway_with_tls(release, tmp_path):
     with redis.Redis(gateway.address, gateway.port("gateway"), password=Path("password").read_text().strip(), **tls) as client:
         assert client.incr("visits") == 1
     assert gateway.terminate() == 0
+
+
+@needs_ipv6
+def test_replicas_and_gateways_without_ipv4(release, network):
+    switch_to_ipv6(network)
+    release.next_address = ipv6_address
+    release.configure(f"--set=ipFamily=IPv6,{REDIS},gateways.redis.insecure=true")
+    release.start_replicas(*REPLICAS)
+    gateway = release.start_gateway("redis")
+    release.publish_names()
+    release.await_probe("startup", *REPLICAS)
+    release.pods[0].execute("stretto", "begin", "--timeout=100")
+    release.await_probe("readiness", *REPLICAS, GATEWAY)
+    with redis.Redis(gateway.address, gateway.port("gateway"), password=Path("password").read_text().strip()) as client:
+        assert client.incr("visits") == 1
+    assert gateway.terminate() == 0
+    release.start_gateway("http")
+    release.publish_names()
+    release.await_probe("readiness", GATEWAY)
 
 
 def test_process_1_obeys_sigterm_while_it_imports_the_service(release):

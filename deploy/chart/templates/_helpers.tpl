@@ -8,6 +8,16 @@
 {{ include "stretto.name" $ }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The Services' version of IP. With --reuse-values, a release of an older chart lacks the value. */}}
+{{- define "stretto.ipFamily" -}}
+{{ .Values.ipFamily | default "IPv4" }}
+{{- end }}
+
+{{/* The host at which a server listens on all addresses of its pod. */}}
+{{- define "stretto.wildcard" -}}
+{{ eq (include "stretto.ipFamily" $) "IPv6" | ternary "[::]" "0.0.0.0" }}
+{{- end }}
+
 {{/* The values on which replicas and their data must agree. Volumes store this text: keep its form. */}}
 {{- define "stretto.identity" -}}
 replicas={{ .Values.replicas }},service={{ .Values.service }},protocol={{ .Values.protocol }}
@@ -43,7 +53,7 @@ host = "{{ include "stretto.name" $ }}-{{ . }}.{{ include "stretto.domain" $ }}"
 port = 7000
 {{ end }}
 [http]
-listen = "0.0.0.0:7200"
+listen = "{{ include "stretto.wildcard" $ }}:7200"
 insecure = true # no TLS; the token is in STRETTO_HTTP_TOKEN
 {{- end }}
 

@@ -12,7 +12,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 spec:
-  ipFamilies: [IPv4]
+  ipFamilies: [{{ include "stretto.ipFamily" $ }}]
   selector:
     {{- $labels | nindent 4 }}
   ports:
@@ -55,7 +55,7 @@ spec:
             - redis
             {{- end }}
             - --config=/etc/stretto/cluster.toml
-            - --listen=0.0.0.0:{{ $gateway.port }}
+            - --listen={{ include "stretto.wildcard" $ }}:{{ $gateway.port }}
             - --password-file=/etc/stretto/password
             {{- if $gateway.tlsSecretName }}
             - --certificate=/etc/stretto/tls.crt

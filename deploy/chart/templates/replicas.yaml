@@ -10,7 +10,7 @@ metadata:
     {{- $labels | nindent 4 }}
 spec:
   clusterIP: None
-  ipFamilies: [IPv4]
+  ipFamilies: [{{ include "stretto.ipFamily" $ }}]
   # Replicas must find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector:
