@@ -57,10 +57,24 @@ def test_all_pods_are_created_and_upgrades_keep_the_members(api, tmp_path):
             assert api.request("PUT", path, objects[kind, name])[0] == status
     assert "orders:v1" in api.request("GET", f"{CORE}/pods/orders-1")[1], "the upgrade waits for the replaced pod"
 
+    # The steps for an edited service replace all replicas at once.
+    assert api.request("DELETE", f"{APPS}/statefulsets/orders?propagationPolicy=Foreground")[0] == 200
+    wait_for(lambda: api.request("GET", f"{APPS}/statefulsets/orders")[0] == 404, "the StatefulSet is gone")
+    assert set(names(api, "pods")).isdisjoint(replicas)
+    assert names(api, "persistentvolumeclaims") == claims
+    assert "begin" not in helm(tmp_path, "upgrade", ALL_PARTS, "--reuse-values", "--set=image.tag=v3")
+    wait_for(lambda: all("orders:v3" in api.request("GET", f"{CORE}/pods/{name}")[1] for name in replicas), "all have the new image")
+
     helm(tmp_path, "uninstall")
     assert names(api, "persistentvolumeclaims") == claims
     with pytest.raises(HelmError, match="data-orders-0 has replicas=3"):
         helm(tmp_path, "install", ALL_PARTS, "--set=replicas=5")
+
+
+@pytest.mark.parametrize(("value", "family"), [("IPv6", "IPv6"), ("null", "IPv4")])
+def test_all_services_have_the_chosen_ip_family(tmp_path, value, family):
+    objects = render(tmp_path, ALL_PARTS, f"--set=ipFamily={value}")
+    assert [each["spec"]["ipFamilies"] for (kind, _), each in objects.items() if kind == "Service"] == [[family]] * 3
 
 
 @pytest.mark.parametrize(

@@ -10,13 +10,29 @@ find /usr/lib/python3.13 /opt/stretto -type f -name '*.so' -exec ldd /usr/bin/py
 tar -cf layer.tar --dereference --exclude pip --exclude /opt/stretto/lib64 --exclude 'config-3.*' --absolute-names --transform 's,^/,,' \
     /usr/bin/{python3,sleep} /usr/lib/python3.13 /opt/stretto /lib64/ld-linux-x86-64.so.2 --files-from libraries
 
-cat >config.json <<END
+# The image v3 has a second layer, in which the service has one more method.
+service=opt/stretto/lib/python3.13/site-packages/stretto/apps/kv.py
+mkdir -p "$(dirname "$service")"
+sed '0,/^    @query$/s//&\n    def added(self) -> int:\n        return 3\n\n&/' "/$service" >"$service"
+tar -cf edit.tar --mode a+rX opt
+
+# Prints the configuration of an image with these layers.
+config() {
+    cat <<END
 {
   "architecture": "amd64",
   "os": "linux",
   "config": { "User": "1000", "Env": ["PATH=/opt/stretto/bin:/usr/bin"], "Entrypoint": ["sleep", "infinity"] },
-  "rootfs": { "type": "layers", "diff_ids": ["sha256:$(sha256sum layer.tar | cut -d ' ' -f 1)"] }
+  "rootfs": { "type": "layers", "diff_ids": [$(sha256sum "$@" | sed -E 's/(\w+).*/"sha256:\1"/' | paste -sd ,)] }
 }
 END
-echo '[{ "Config": "config.json", "RepoTags": ["example.com/orders:v1", "example.com/orders:v2"], "Layers": ["layer.tar"] }]' >manifest.json
-tar -cf /image.tar manifest.json config.json layer.tar
+}
+config layer.tar >config.json
+config layer.tar edit.tar >edited.json
+cat >manifest.json <<END
+[
+  { "Config": "config.json", "RepoTags": ["example.com/orders:v1", "example.com/orders:v2"], "Layers": ["layer.tar"] },
+  { "Config": "edited.json", "RepoTags": ["example.com/orders:v3"], "Layers": ["layer.tar", "edit.tar"] }
+]
+END
+tar -cf /image.tar manifest.json config.json edited.json layer.tar edit.tar

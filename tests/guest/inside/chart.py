@@ -1,4 +1,4 @@
-"""Installs the Helm chart by the commands of docs/how-to/kubernetes.md, and replaces its pods in three ways."""
+"""Installs the Helm chart by the commands of docs/how-to/kubernetes.md, and replaces its pods in four ways."""
 
 import json
 import os
@@ -84,7 +84,7 @@ class Writer:
 
 
 def install():
-    _, create_secrets, install_chart, begin, greet = manual_blocks("sh")
+    _, create_secrets, install_chart, begin, greet, *_ = manual_blocks("sh")
     [values] = manual_blocks("yaml")
     Path("orders.yaml").write_text(values)
     Path("guest.yaml").write_text(json.dumps(GUEST_VALUES))
@@ -110,6 +110,17 @@ def write_until_replaced(writer, old_pods):
     wait_for(are_replaced, "the pods are replaced")
 
 
+def deploy_edited_service():
+    *_, stop_replicas, start_replicas = manual_blocks("sh")
+    sh(stop_replicas)
+    assert not sh("kubectl get pods --selector app.kubernetes.io/component=replica --output name")
+    sh(start_replicas)
+    wait_for(lambda: sum(pod.is_ready for pod in get_pods("replica").values()) == REPLICAS, "the edited replicas are ready")
+    sh(f"kubectl rollout status deployment/orders-http --timeout {WAIT_S}s")
+    assert not any(pod.restarts for pod in get_pods("replica").values())
+    assert sh("kubectl exec orders-0 -- stretto call added") == "3\n"
+
+
 def main():
     os.chdir("/source")
     start_kubernetes(volumes=REPLICAS)
@@ -131,6 +142,10 @@ def main():
     log("deleting all replicas' pods at once, so that only the volumes have the data")
     sh("kubectl delete pods --selector app.kubernetes.io/component=replica")
     wait_for(all_are_ready, "the pods are back")
+    writer.read_back()
+
+    log("deploying a service with one more method")
+    deploy_edited_service()
     writer.read_back()
     assert sh("kubectl exec orders-0 -- stretto kv get greeting") == "hello\n"
     assert oom_kills() == 0
