@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sys
 import time
+from contextlib import redirect_stdout
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,6 +20,7 @@ from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
 from stretto.cli.options import MemberPlace, config_option, json_option, source_option
 from stretto.cli.output import echo, print_json, progress_line
+from stretto.cli.pipes import DASH, input_file, output_file
 from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
@@ -31,7 +34,7 @@ if TYPE_CHECKING:
     from stretto.core.node import Message
     from stretto.core.protocol import Backup
 
-file_argument = click.argument("file", type=click.Path(path_type=Path))
+file_argument = click.argument("name", metavar="FILE", type=click.Path(allow_dash=True))  # a `Path` would turn ./- into -
 
 
 @click.group()
@@ -48,18 +51,25 @@ def command() -> None:
 @click.option("--from", "observer", type=MemberPlace(), help="Copy from the observer at HOST:PORT, which puts no load on the members.")
 @source_option
 @json_option
-def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: bool) -> None:
-    """Back up a running cluster to FILE.
+def make(name: str, observer: HostPort | None, source: ConfigSource, as_json: bool) -> None:
+    """Back up a running cluster to FILE, or with - to standard output.
 
     The backup includes every call that had returned before this command started.
     """
+    with ended_by_signals(), output_file(name) as file:
+        size, position = _copy_cluster(source, observer, file)
+    with redirect_stdout(sys.stderr if name == DASH else sys.stdout):
+        _print_result(size, position, Path(name), as_json)
+
+
+def _copy_cluster(source: ConfigSource, observer: HostPort | None, file: Path) -> tuple[int, int]:
+    """Write a backup. Returns its size in bytes and its position."""
     from stretto.catalog import protocol_for
     from stretto.storage.backup import BackupWriter
 
     config, replica, target, cluster_id = choose_source(source, observer)
     asked = config if observer is None else config.observed_at(observer)
     with (
-        ended_by_signals(),
         BackupWriter(file, header_for(config, cluster_id, target)) as writer,
         progress_line(start="copying") as progress,
     ):
@@ -69,19 +79,22 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
             _require_cluster_id(asked, replica, cluster_id)
             raise
         writer.finish()
-    _print_result(writer.size, writer.header.position, file, as_json)
+    return writer.size, writer.header.position
 
 
 @command.command()
 @file_argument
 @json_option
-def verify(file: Path, as_json: bool) -> None:
-    """Check every byte of a backup. Show its service, cluster and log position."""
+def verify(name: str, as_json: bool) -> None:
+    """Check every byte of a backup. Show its service, cluster and log position.
+
+    FILE may be - for standard input.
+    """
     import msgspec
 
     from stretto.storage.backup import check
 
-    header = check(file)
+    header = check(input_file(name))
     if as_json:
         print_json(msgspec.to_builtins(header))
     else:
@@ -92,15 +105,16 @@ def verify(file: Path, as_json: bool) -> None:
 @command.command()
 @file_argument
 @click.pass_obj
-def dump(owns_process: bool, file: Path) -> None:
+def dump(owns_process: bool, name: str) -> None:
     """Print the data in a backup as JSON lines. There is one for each item of the service's containers.
 
     A line has the name of the "container", the "value", and for a map the "key". Bytes are in base64. The command imports the
-    service that the backup names, and loads the whole state into memory. It runs no upgrade.
+    service that the backup names, and loads the whole state into memory. It runs no upgrade. FILE may be - for standard input.
     """
     from stretto.runtime.system.hash_seed import adopt_hash_seed
     from stretto.storage.backup import read_header, read_records
 
+    file = input_file(name)
     header = read_header(file)
     if owns_process:
         adopt_hash_seed(header.cluster)  # a rescued file holds calls
@@ -121,7 +135,7 @@ def dump(owns_process: bool, file: Path) -> None:
 @file_argument
 @config_option
 @json_option
-def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bool) -> None:
+def rescue(sources: tuple[Path, ...], name: str, config_file: Path, as_json: bool) -> None:
     """Write the best survivor's state to FILE. Use this after a majority of the replicas is permanently lost.
 
     A SOURCE is the HOST:PORT of a running replica or observer, or the data directory of a stopped replica. Name every survivor:
@@ -129,6 +143,10 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
     are kept, since their callers may have received replies.
     """
     from stretto.core.config import load_config
+
+    if name == DASH:
+        raise click.UsageError("a rescue cannot go to standard output; name a file")
+    file = Path(name)
 
     def copy(source: Path, target: Path) -> Rescued:
         if not _is_address(source):
