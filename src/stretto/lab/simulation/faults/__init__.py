@@ -10,7 +10,8 @@
 - `sequencer_restart`: sequencers crash and restart with no state, possibly all of them at once;
 - `notice`: replicas get exit notifications after crashes, some of them late, and false ones about running members. Without it, all crashes
   are silent;
-- `kill`, `power_cut`: crashes of replicas with disks, which keep their state; a write in progress is torn;
+- `kill`, `power_cut`: crashes of replicas with disks, which keep their state; a write in progress is torn. Some power cuts
+  aim at the compaction that follows a state transfer;
 - `leader_power_cut`: a leader crashes while it syncs entries that it has already sent; sometimes all replicas crash with it;
 - `terminate`: orderly stops of replicas with disks, which write a final checkpoint;
 - `attacker`: records datagrams and sends them again, also changed and to others. The cluster has keys then;
@@ -42,6 +43,7 @@ from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine
 from stretto.lab.simulation.faults.crashes import (
     Crash,
     FalseBootstrap,
+    FetchPowerCut,
     Kill,
     LateBegin,
     LeaderPowerCut,
@@ -120,7 +122,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "restart": (Restart,),
     "kill": (Kill,),
     "terminate": (Terminate,),
-    "power_cut": (PowerCut,),
+    "power_cut": (PowerCut, FetchPowerCut),
     "slow_disk": (SlowDisk,),
     "disk_full": (DiskFull, ScarceRoom),
     "failing_sync": (FailingSync,),
@@ -210,6 +212,8 @@ class Faults:
 
     def noticed(self) -> None:
         """A node has reported something."""
+        for fault in self._all:
+            fault.on_report()
         for fault, name in self._lurking.items():
             delay = int(log_uniform(fault.random, *_BEHIND_A_REPORT_NS))
             self._world.at(self._world.now_ns + delay, self._begin, fault, name)

@@ -140,6 +140,9 @@ class Fault(ABC):
         """Called when the fault is due. One that chooses its own moment returns True, and calls `begin` then."""
         return False
 
+    def on_report(self) -> None:  # noqa: B027, a hook that few faults need
+        """Called when any node reports an event."""
+
     def on_restore(self) -> None:  # noqa: B027, a hook that few faults need
         """Called after the cluster has been restored from a backup."""
 

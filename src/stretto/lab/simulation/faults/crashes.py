@@ -190,6 +190,28 @@ class LeaderPowerCut(PowerCut):
         return super().begin() if self.random.random() < 0.25 else self._cut([self._leader])
 
 
+class FetchPowerCut(PowerCut):
+    """The power fails soon after a replica has fetched a state, while it compacts its disk. A cut at a random time seldom hits that."""
+
+    _begin: Callable[[], None] | None = None
+
+    def aim(self, begin: Callable[[], None]) -> bool:
+        """Wait until a replica's disk has two states."""
+        self._begin = begin
+        return True
+
+    def on_report(self) -> None:
+        """A replica reports each checkpoint that it installs."""
+        if (begin := self._begin) is not None and any(map(_awaits_compaction, self.lifecycle.running())):
+            world, self._begin = self.targets.world, None
+            world.at(world.now_ns + int(log_uniform(self.random, SHORTEST_NS, 20 * MILLISECOND)), lambda *_: begin())
+
+
+def _awaits_compaction(machine: Machine) -> bool:
+    state = getattr(getattr(machine, "node", None), "state", None)  # a node may report while it is built
+    return state is not None and state.checkpoints.has_stale_copy and state.arrival is None
+
+
 class SequencerRestart(MachineFault):
     """A sequencer crashes and restarts with no state. All sequencers may be down at the same time: calls only wait until one is back."""
 
