@@ -82,4 +82,4 @@ def _wrap_logging() -> None:
 
     logging.Logger.isEnabledFor = is_enabled  # type: ignore[method-assign]
     logging.Logger.handle = handle  # type: ignore[method-assign]
-    logging.StreamHandler.emit = emit  # type: ignore[method-assign]
+    logging.StreamHandler.emit = emit  # type: ignore[method-assign, assignment]
