@@ -166,10 +166,10 @@ def test_invalid_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert source_of(tmp_path) == package.parent
     assert source_of(HERE) == own_side().source
     (package / "runtime" / "_batch.so").unlink()
-    monkeypatch.setattr("stretto.lab.bench.against.BATCHED", True)
+    monkeypatch.setattr("stretto.runtime.net.mmsg.BATCHED", True)
     with pytest.raises(ConfigurationError, match="lacks the C extension for batched sockets"):
         source_of(tmp_path)
-    monkeypatch.setattr("stretto.lab.bench.against.BATCHED", False)
+    monkeypatch.setattr("stretto.runtime.net.mmsg.BATCHED", False)
     assert source_of(HERE) == own_side().source
 
 

@@ -13,7 +13,8 @@ from itertools import combinations, cycle, product
 import pytest
 
 from stretto.cli.main import run
-from stretto.lab.bench.clusters import CLUSTERS, Cluster, count_reordered
+from stretto.lab.bench.clusters import CLUSTERS, Cluster
+from stretto.lab.bench.series import count_reordered
 from stretto.lab.bench.sites import probes
 from stretto.lab.bench.sites.emulated import Emulated
 from stretto.lab.bench.sites.networks import ADDRESSES, GROUP, JITTER, NETWORKS, SERVERS, Network, default_delay_ms

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from secrets import token_hex
 from typing import NamedTuple
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from stretto import catalog
 from stretto.core.config import ClusterConfig, Durability, Limits, Member, Multicast
 from stretto.lab.bench.against import Side
+from stretto.lab.bench.series import count_reordered
 from stretto.lab.bench.servers import Servers
 from stretto.lab.bench.sites import probes
 from stretto.lab.bench.sites.site import Site
@@ -126,24 +127,6 @@ def _configure(site: Site, name: str, settings: Settings, durability: Durability
         name=name,
         keys="cluster.keys" if settings.keys or not site.is_private else "",
     )
-
-
-def count_reordered(arrivals: Sequence[Sequence[int]]) -> dict[str, int]:
-    """Count the `multicasts` that all servers received, and those of them that were `reordered`.
-
-    A multicast is reordered if some server received it after one that the first server received later. Retransmissions do not count.
-    """
-    common = set(arrivals[0]).intersection(*arrivals[1:])
-    first, *others = ([multicast for multicast in dict.fromkeys(order) if multicast in common] for order in arrivals)
-    positions = {multicast: position for position, multicast in enumerate(first)}
-    reordered = set()
-    for order in others:
-        highest = 0
-        for multicast in order:
-            if positions[multicast] < highest:
-                reordered.add(multicast)
-            highest = max(highest, positions[multicast])
-    return {"multicasts": len(common), "reordered": len(reordered)}
 
 
 class Gateway(Servers):

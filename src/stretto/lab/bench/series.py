@@ -3,7 +3,7 @@
 calls_s            the median throughput over the windows; `windows_calls_s` has that of each
 latency_us         nearest-rank percentiles over all windows, and the `mean`
 caller_cpu_us      CPU time per call, with heartbeats and all other work; also `leader_cpu_us`, and `server_cpu_us` for the mean server
-reordered_share    of the multicasts that all servers received; see `clusters.count_reordered`
+reordered_share    of the multicasts that all servers received; see `count_reordered`
 fast_path_share    for `adaptive`: the share of the writes that took one round trip, or of the reads that did not go through the log;
                    None for a mix, since the leader does not count them apart
 reconciliations    with `view_changes`, their number during all `calls`, which include the warm-up
@@ -117,6 +117,24 @@ class Series:
 def rows_of(series: Mapping[str, Series]) -> list[dict[str, Any]]:
     """A system of the other checkout is compared with its counterpart here, and every other system with the first."""
     return [_row(series, name, name.removesuffix(OTHER) if name.endswith(OTHER) else next(iter(series))) for name in series]
+
+
+def count_reordered(arrivals: Sequence[Sequence[int]]) -> dict[str, int]:
+    """Count the `multicasts` that all servers received, and those of them that were `reordered`.
+
+    A multicast is reordered if some server received it after one that the first server received later. Retransmissions do not count.
+    """
+    common = set(arrivals[0]).intersection(*arrivals[1:])
+    first, *others = ([multicast for multicast in dict.fromkeys(order) if multicast in common] for order in arrivals)
+    positions = {multicast: position for position, multicast in enumerate(first)}
+    reordered = set()
+    for order in others:
+        highest = 0
+        for multicast in order:
+            if positions[multicast] < highest:
+                reordered.add(multicast)
+            highest = max(highest, positions[multicast])
+    return {"multicasts": len(common), "reordered": len(reordered)}
 
 
 def _row(series: Mapping[str, Series], name: str, subject_name: str) -> dict[str, Any]:

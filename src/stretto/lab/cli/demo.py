@@ -6,7 +6,7 @@ import sys
 from dataclasses import asdict
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 from click.core import ParameterSource
@@ -17,6 +17,10 @@ from stretto.cli.options import KEY_VALUE_STORE, json_option, multicast_option, 
 from stretto.cli.output import echo, print_json, progress_line
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.options import NumberRange, plot_option
+
+if TYPE_CHECKING:
+    from stretto.core.config import ClusterConfig
+    from stretto.lab.demo.outcome import Outcome
 
 _COMPARED_SECONDS, _COMPARED_WARM_UP_S = 1.0, 0.3
 
@@ -52,10 +56,11 @@ def command(
     multicast. A machine that cannot create network namespaces simulates this part.
 
     Then a key-value store runs on loopback, as the options say. Every session counts, and checks each reply. One replica is killed and
-    restarted, and one is frozen, which the others detect only by their timeouts.
+    restarted, and one is frozen, which the others detect only by their timeouts. Where replica processes cannot run, as on macOS and
+    Windows, this part is simulated too, for a tenth of --seconds.
 
     With --comparison, --plot or --json, every protocol is then measured for a second on loopback, and the designs are simulated with other
-    traffic. This needs stretto[lab].
+    traffic. This needs Linux and stretto[lab].
 
     All started processes are stopped. Exit status 1 if a reply was wrong, the service did not continue, the killed replica did not come
     back, or a protocol could not be measured.
@@ -63,32 +68,29 @@ def command(
     if redis:
         _serve_redis(replicas, protocol, multicast)
         return 0
-    from stretto import catalog
-    from stretto.lab.demo import crash
     from stretto.lab.demo.display import print_comparison, print_phases
-    from stretto.runtime.local.cluster import loopback_config
+    from stretto.lab.demo.requirements import why_no_processes
 
     if plot is not None and not comparison:
         raise ConfigurationError("draws the comparison; leave --no-comparison out", key="--plot")
     is_wanted = plot is not None or click.get_current_context().get_parameter_source("comparison") is ParameterSource.COMMANDLINE
-    compares_all = comparison and (is_wanted or as_json) and _can_compare(is_wanted=is_wanted)  # before anything is started
-    sequencers = catalog.protocol(protocol).usual_sequencers
-    config = loopback_config(replicas, protocol, KEY_VALUE_STORE, sequencers=sequencers, multicast=multicast)
-    catalog.check(config)
-    across_network = _compare_across_network(quiet=as_json) if comparison else None
-    network = f"multicast to {config.multicast.group}" if config.multicast is not None else "no multicast"
-    echo(f"starting {replicas} replica processes of a key-value store: {protocol}, {network}, on loopback", err=True)
-    with ended_by_signals():
-        outcome = crash.run(config, sessions, seconds, kill)
+    why_simulated = why_no_processes(multicast=multicast)
+    if why_simulated and comparison and is_wanted:
+        raise ConfigurationError(f"cannot measure all protocols, since {why_simulated}; leave out --comparison and --plot to simulate")
+    compares_all = comparison and not why_simulated and (is_wanted or as_json) and _can_compare(is_wanted=is_wanted)
+    config = _configure(protocol, replicas, multicast=multicast, is_simulated=bool(why_simulated))  # before anything is started
+    across_network = _compare_across_network(why_simulated, quiet=as_json) if comparison else None
+    outcome = _crash(config, sessions, seconds, kill, why_simulated)
     if not as_json:
-        print_phases(f"A killed {kill}: {protocol}, {replicas} replicas, {sessions} sessions", outcome.phases)
+        note = " (simulated)" if why_simulated else ""
+        print_phases(f"A killed {kill}: {protocol}, {replicas} replicas, {sessions} sessions{note}", outcome.phases)
         echo(outcome.conclusion())
     rows = _measured(replicas, sessions, multicast) if compares_all else []
     if rows and not as_json:
         print_comparison(f"Measured on this machine: {sessions} sessions, an operation that does nothing", rows)
     designs = _compare_designs(quiet=as_json) if compares_all else []
     if as_json:
-        compared = {"across_network": across_network, "comparison": rows, "simulated_designs": designs}
+        compared = {"across_network": across_network, "comparison": rows, "simulated_designs": designs, "why_simulated": why_simulated}
         print_json({"protocol": protocol, "replicas": replicas, "sessions": sessions, **outcome.report(), **compared})
     if plot is not None:
         from stretto.lab.bench.plots import plot_protocols
@@ -97,14 +99,45 @@ def command(
     return 0 if outcome.ok and not any("error" in row for row in rows) else 1
 
 
-def _compare_across_network(*, quiet: bool) -> dict[str, Any]:
+def _configure(protocol: str, replicas: int, *, multicast: bool, is_simulated: bool) -> ClusterConfig:
+    from stretto import catalog
+
+    sequencers = catalog.protocol(protocol).usual_sequencers
+    if is_simulated:
+        from stretto.lab.simulation.spec import SimulationSpec
+
+        config = SimulationSpec(protocol, KEY_VALUE_STORE, replicas, sequencers=sequencers, multicast=multicast).config().validate()
+    else:
+        from stretto.runtime.local.cluster import loopback_config
+
+        config = loopback_config(replicas, protocol, KEY_VALUE_STORE, sequencers=sequencers, multicast=multicast)
+    catalog.check(config)
+    return config
+
+
+def _crash(config: ClusterConfig, sessions: int, seconds: float, role: Literal["leader", "follower"], why_simulated: str | None) -> Outcome:
+    """Kill, restart and freeze a replica under load."""
+    if why_simulated:
+        from stretto.lab.demo import simulated_crash
+
+        echo(f"simulating {config.n} replicas of a key-value store, without CPU time, since {why_simulated}", err=True)
+        return simulated_crash.run(config, sessions, seconds, role)
+    from stretto.lab.demo import crash
+
+    network = f"multicast to {config.multicast.group}" if config.multicast is not None else "no multicast"
+    echo(f"starting {config.n} replica processes of a key-value store: {config.protocol}, {network}, on loopback", err=True)
+    with ended_by_signals():
+        return crash.run(config, sessions, seconds, role)
+
+
+def _compare_across_network(why_simulated: str | None, *, quiet: bool) -> dict[str, Any]:
     """Compare Stretto with Paxos under each design of multicast. Returns the figures, and prints them unless `quiet`."""
     from stretto.lab.demo import across_network
     from stretto.lab.demo.display import print_latency, print_order
 
-    echo("comparing Stretto with Paxos across a network; this takes about 20 s", err=True)
+    echo("comparing Stretto with Paxos across a network" + ("" if why_simulated else "; this takes about 20 s"), err=True)
     with ended_by_signals(), progress_line() as progress:
-        comparison = across_network.run(progress)
+        comparison = across_network.run(progress, why_simulated)
     if not quiet:
         print_order(comparison)
         print_latency(comparison)

@@ -8,75 +8,21 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 from stretto import connect_async
 from stretto.core.config import ClusterConfig
 from stretto.lab.demo.display import Display
-from stretto.lab.demo.load import Load, Phase
+from stretto.lab.demo.load import Load
+from stretto.lab.demo.outcome import BACK_WITHIN_SECONDS, Outcome
 from stretto.runtime.admin.metrics import is_normal, metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster
 
 _TICK_SECONDS = 0.25
-_BACK_WITHIN_SECONDS = 20.0
 _PAUSE_SECONDS = 0.01
 _FROZEN_SECONDS = 0.4
 """The least time for which a replica is frozen, in seconds."""
-
-
-@dataclass(frozen=True)
-class Outcome:
-    """The result of the demonstration.
-
-    - `killed`: the index of the replica that was killed; `role`: "leader" or "follower";
-    - `phases`: what the callers saw before the kill, after it, after the restart, and while a replica in the same role was frozen;
-    - `back_ms`: milliseconds from the restart until the replica was back in service; None if it was not within 20 s;
-    - `failures`: why calls failed; `wrong`: replies that were wrong.
-    """
-
-    killed: int
-    role: str
-    phases: list[Phase]
-    back_ms: float | None
-    failures: list[str]
-    wrong: list[str]
-
-    @property
-    def ok(self) -> bool:
-        """Whether every reply was correct, service went on in each phase, and the replica came back."""
-        return not self.wrong and self.back_ms is not None and all(phase.latencies_ns for phase in self.phases)
-
-    def report(self) -> dict[str, Any]:
-        """The figures, named with their units."""
-        return {
-            "killed": self.killed,
-            "killed_was": self.role,
-            "back_in_service_ms": self.back_ms,
-            "phases": [phase.row() for phase in self.phases],
-            "failed_calls": len(self.failures),
-            "last_failure": self.failures[-1] if self.failures else None,
-            "wrong_answers": self.wrong,
-            "ok": self.ok,
-        }
-
-    def conclusion(self) -> str:
-        """The outcome in one line, and the longest waits in another."""
-        if self.wrong:
-            return f"WRONG: {'; '.join(self.wrong[:3])}"
-        if self.back_ms is None:
-            return f"Replica {self.killed} did not come back within {_BACK_WITHIN_SECONDS:g} s of its restart"
-        if not self.ok:
-            return f"Service did not continue: {self.failures[-1] if self.failures else 'no call got a reply'}"
-        article = "the" if self.role == "leader" else "a"
-        killed_ms, frozen_ms = (self.phases[number].row()["longest_call_ms"] for number in (1, 3))
-        calls = f"{len(self.failures)} calls failed, the last one with: {self.failures[-1]}" if self.failures else "no call failed"
-        return (
-            f"Replica {self.killed}, {article} {self.role}, was killed, and was back {self.back_ms} ms after its restart. "
-            f"Every reply was correct, and {calls}.\n"
-            f"The longest call took {killed_ms} ms while it was dead. By timeouts alone, with {article} {self.role} frozen: {frozen_ms} ms."
-        )
 
 
 def run(config: ClusterConfig, sessions: int, seconds: float, role: Literal["leader", "follower"]) -> Outcome:
@@ -117,7 +63,7 @@ async def _restart(cluster: LocalCluster, victim: int) -> float | None:
     """Restart a replica with lost state, and wait until it is in service: how many milliseconds that took; None if it is not."""
     began = time.monotonic()
     await asyncio.to_thread(cluster.restart, victim)
-    while time.monotonic() < began + _BACK_WITHIN_SECONDS:
+    while time.monotonic() < began + BACK_WITHIN_SECONDS:
         if is_normal(await asyncio.to_thread(metrics_or_none, cluster.config, victim, _TICK_SECONDS)):
             return round((time.monotonic() - began) * 1_000, 1)
         await asyncio.sleep(_PAUSE_SECONDS)
@@ -129,7 +75,7 @@ async def _freeze(cluster: LocalCluster, load: Load, victim: int) -> None:
     cluster.pid_files[victim].signal(signal.SIGSTOP)
     try:
         load.enter(f"replica {victim} frozen")
-        latencies_ns, until = load.phases[-1].latencies_ns, time.monotonic() + _BACK_WITHIN_SECONDS
+        latencies_ns, until = load.phases[-1].latencies_ns, time.monotonic() + BACK_WITHIN_SECONDS
         await asyncio.sleep(_FROZEN_SECONDS)
         before = len(latencies_ns)
         while len(latencies_ns) == before and time.monotonic() < until:

@@ -11,8 +11,9 @@ from rich.table import Table
 from rich.text import Text
 
 from stretto.cli.console import Console
-from stretto.lab.demo.across_network import DELAY_MS, DESIGNS, PAXOS, RATE, STRETTO, Comparison
+from stretto.lab.demo.across_network import DELAY_MS, DESIGNS, RATE, Comparison
 from stretto.lab.demo.load import Load, Phase
+from stretto.lab.demo.simulated import PAXOS, STRETTO
 
 _BARS = " ▁▂▃▄▅▆▇█"
 _BAR_WIDTH = 12
@@ -96,7 +97,7 @@ def print_latency(comparison: Comparison) -> None:
     table = _table("system", "", "p50 us", "of Paxos", "p99 us")
     for name, latency in latencies.items():
         median = latency["p50"]
-        bar = Bar(highest, 0, median or 0, width=2 * _BAR_WIDTH, color="yellow" if latency is paxos else "green")
+        bar = _bar((median or 0) / highest, 2 * _BAR_WIDTH, "yellow" if latency is paxos else "green")
         ratio = median / paxos["p50"] if median and paxos["p50"] else None
         table.add_row(name, bar, _number(median), _number(ratio, ".2f"), _number(latency["p99"]))
     _print(f"Speculative Paxos: one round trip instead of two{_if_simulated(comparison)}", table)
@@ -122,7 +123,7 @@ def print_comparison(title: str, rows: list[dict[str, Any]]) -> None:
     table = _table("protocol", "", "ops/s", "p50 us", "p99 us")
     for row in measured:
         replicas = "" if row["replicas"] == rows[0]["replicas"] else f" ({row['replicas']} replica{'' if row['replicas'] == 1 else 's'})"
-        bar = Bar(highest or 1, 0, row["throughput_ops_s"], width=_BAR_WIDTH, color="green")
+        bar = _bar(row["throughput_ops_s"] / (highest or 1), _BAR_WIDTH, "green")
         table.add_row(row["protocol"] + replicas, bar, *(_number(row[name]) for name in _SPEED))
     _print(title, table)
     for row in rows:
@@ -140,6 +141,12 @@ def print_designs(rows: list[dict[str, Any]], conditions: str) -> None:
         table.add_row(row["design"].replace("_", "-"), f"{row['overtaken']:.2%}", *speeds, f"{ratio:.1f}x")
     _print("Simulated: what order in the network is worth", table)
     Console().print(conditions)
+
+
+def _bar(share: float, width: int, color: str) -> Bar | Text:
+    if Console().options.ascii_only:  # such as a pipe on Windows, whose encoding has no block characters
+        return Text("#" * round(share * width), color, justify="left")
+    return Bar(1, 0, share, width=width, color=color)
 
 
 def _table(label: str, *figures: str) -> Table:

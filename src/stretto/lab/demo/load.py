@@ -26,6 +26,11 @@ class Phase:
     latencies_ns: list[int] = field(default_factory=list)
     longest_gap_ns: int = 0
 
+    def record(self, sent_ns: int, replied_ns: int, last_reply_ns: int) -> None:
+        """Count a reply. `last_reply_ns`: when any session got the one before."""
+        self.latencies_ns.append(replied_ns - sent_ns)
+        self.longest_gap_ns = max(self.longest_gap_ns, replied_ns - max(last_reply_ns, self.began_ns))
+
     def quantile_us(self, share: float) -> int:
         """The latency that this share of the calls did not exceed, in microseconds; 0 if there were none."""
         latencies = sorted(self.latencies_ns)
@@ -44,6 +49,24 @@ class Phase:
             "longest_gap_ms": round(self.longest_gap_ns / 1e6, 1),
             "longest_call_ms": round(max(self.latencies_ns, default=0) / 1e6, 1),
         }
+
+
+@dataclass
+class Counter:
+    """What a session knows of its counter."""
+
+    key: bytes
+    expected: int = 1
+    uncertain: int = 0
+    """The calls that failed, but may have been executed."""
+
+    def check(self, number: int) -> str | None:
+        """Take the reply to an increment, and describe it if it is wrong."""
+        expected, self.expected = self.expected, number + 1
+        if not 0 <= number - expected <= self.uncertain:
+            return f"{self.key.decode()} returned {number}, expected {expected}"
+        self.uncertain -= number - expected
+        return None
 
 
 class Load:
@@ -78,28 +101,23 @@ class Load:
             self.phases[-1].ended_ns = monotonic_ns()
 
     async def _count(self, key: bytes) -> None:
-        expected = 1
-        uncertain = 0  # calls that failed, but may have been executed
+        counter = Counter(key)
         while True:
             sent_ns = monotonic_ns()
             try:
                 number: int = await self._store.increment(key)
             except StrettoError as error:
                 self.failures.append(str(error))
-                uncertain += 1
+                counter.uncertain += 1
                 await asyncio.sleep(_PAUSE_AFTER_FAILURE_S)
                 continue
-            if 0 <= number - expected <= uncertain:
-                uncertain -= number - expected
-            else:
-                self.wrong.append(f"{key.decode()} returned {number}, expected {expected}")
-            expected = number + 1
+            if fault := counter.check(number):
+                self.wrong.append(fault)
             self._record(sent_ns)
 
     def _record(self, sent_ns: int) -> None:
         now_ns = monotonic_ns()
         phase = self.phases[-1] if self.phases else None
         if phase is not None and phase.ended_ns is None:
-            phase.latencies_ns.append(now_ns - sent_ns)
-            phase.longest_gap_ns = max(phase.longest_gap_ns, now_ns - max(self._last_reply_ns, phase.began_ns))
+            phase.record(sent_ns, now_ns, self._last_reply_ns)
         self._last_reply_ns = now_ns

@@ -9,8 +9,7 @@ from stretto import catalog
 from stretto.core.node import Address
 from stretto.core.protocol import BOOTSTRAP
 from stretto.core.state_machine import NullMachine
-from stretto.lab.bench.clusters import CLUSTERS, count_reordered
-from stretto.lab.bench.series import Category, Series
+from stretto.lab.bench.series import Category, Series, count_reordered
 from stretto.lab.bench.sites import networks
 from stretto.lab.bench.sites.networks import ADDRESSES, CLIENTS, SERVERS, Network
 from stretto.lab.simulation.load import ClosedLoop, short_bytes
@@ -19,6 +18,10 @@ from stretto.lab.simulation.run import CLIENT_ADDRESSES
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs, Machine, World
 
+STRETTO, PAXOS = "stretto", "multipaxos-unbatched"
+"""The compared systems, by their names in `stretto bench --systems`."""
+
+_PROTOCOLS = {STRETTO: "adaptive", PAXOS: "multipaxos"}
 _REPLICAS, _CLIENTS = range(SERVERS), range(CLIENT_ADDRESSES, CLIENT_ADDRESSES + CLIENTS)
 _NODES = dict(zip(ADDRESSES, (*_REPLICAS, *_CLIENTS), strict=True))
 _HOSTS = {node: host for host, node in _NODES.items()} | {GROUP: networks.GROUP}
@@ -54,7 +57,7 @@ class _Routes:
 
 
 def simulate(system: str, network: Network, rate: float) -> dict[str, Any]:
-    """The order and latency of one of `CLUSTERS`, whose clients pause so that they make nearly `rate` calls a second together."""
+    """The order and latency of `STRETTO` or `PAXOS`, whose clients pause so that they make nearly `rate` calls a second together."""
     routes = _Routes(network)
     world = _start(system, routes)
     clients, leader = [world.machines[node] for node in _CLIENTS], world.machines[0].node
@@ -75,10 +78,9 @@ def simulate(system: str, network: Network, rate: float) -> dict[str, Any]:
 
 
 def _start(system: str, routes: _Routes) -> World:
-    settings = CLUSTERS[system]
-    protocol, config = catalog.protocol(settings.protocol), SimulationSpec(settings.protocol).config()
+    protocol, config = catalog.protocol(_PROTOCOLS[system]), SimulationSpec(_PROTOCOLS[system]).config()
     world = World(routes, _REPLICAS)
-    world.has_multicast = settings.multicast
+    world.has_multicast = system == STRETTO
     machines = [world.add(Machine(world, node, Costs(), Random(node))) for node in _NODES.values()]
     for machine in machines[:SERVERS]:
         machine.start(lambda port: protocol.replica(port, config, port.address, NullMachine(), BOOTSTRAP))
