@@ -58,6 +58,35 @@ def test_only_the_first_start_with_an_edit_names_the_replayed_methods(sources, p
         assert (cluster.totals(), cluster.edited_methods()) == ({total}, methods)
 
 
+PLATFORM = "stretto.services.edits.service_code.PLATFORM"
+
+
+def test_a_replay_on_another_platform_counts_as_an_edit_once_one_is_stored(sources, monkeypatch):
+    monkeypatch.setattr(PLATFORM, "")  # as in the data of release 0.4
+    cluster = Cluster(sources.load(BOOKINGS), durable=True)
+    for platform, change in [("old", ""), ("new", "new (previously old)"), ("new", "")]:
+        monkeypatch.setattr(PLATFORM, platform)
+        cluster.restart_with(cluster.service)
+        assert (cluster.replicas[0].edit_check.change(), cluster.edited_methods()) == (change, {"charge"} if change else set())
+
+
+def test_a_replay_with_other_results_names_both_platforms(sources, monkeypatch):
+    monkeypatch.setattr(PLATFORM, "old")
+    cluster = Cluster(sources.load(BOOKINGS), durable=True)
+    monkeypatch.setattr(PLATFORM, "new")
+    cluster.restart_with(sources.load(BOOKINGS.replace("price + 0", "price // 0")), 2)
+    assert "This is new, but old has executed the log" in cluster.ports[2].stopped
+
+
+def test_an_empty_replica_on_another_platform_copies_the_state_instead_of_replaying(sources, monkeypatch):
+    monkeypatch.setattr("logging.FEE", 0, raising=False)
+    cluster = Cluster(sources.load(BOOKINGS.replace("price + 0", "price + logging.FEE")))
+    monkeypatch.setattr("logging.FEE", 5)
+    monkeypatch.setattr(PLATFORM, "new")
+    cluster.restart_with(cluster.service, 2)
+    assert cluster.totals() == {100}
+
+
 def test_a_final_checkpoint_keeps_the_data_and_the_fingerprint(sources):
     cluster = Cluster(sources.load(BOOKINGS), durable=True)
     cluster.restart_with(cluster.service, is_clean=True)
