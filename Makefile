@@ -1,5 +1,14 @@
 # Every target sets up what it needs: Python 3.11 or later with its venv module is enough; a C compiler makes the result faster.
 
+SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(shell uname -s))
+ifeq ($(SYSTEM),Windows)
+$(error make needs Linux here: use WSL 2, or run `pip install .` and then `stretto demo`)
+else ifneq ($(SYSTEM),Linux)
+ifneq ($(filter-out demo setup spec clean,$(MAKECMDGOALS)),)
+$(error make $(MAKECMDGOALS) needs Linux: use a Linux container, or run `make setup` and `.venv/bin/python tests/portability/off_linux.py`)
+endif
+endif
+
 # The first of these that was built with its optimisations, which make everything a quarter faster; if none was, python3.
 PYTHON := $(or $(PYTHON),$(firstword $(foreach each,python3 /usr/bin/python3,$(shell $(each) .ci/optimised.py 2>/dev/null)) python3))
 VENV := .venv

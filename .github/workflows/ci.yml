@@ -25,6 +25,21 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test PYTHON=python
 
+  off-linux:
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: python -m pip install --constraint constraints.txt ".[testing]"
+      - run: python tests/portability/off_linux.py
+
   all-checks:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

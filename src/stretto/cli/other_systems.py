@@ -19,11 +19,12 @@ NEEDS_LINUX = (
 )
 
 
-def needs_linux(error: Exception) -> bool:
-    """Whether Stretto's own code has used a part of the standard library or the C library that this system lacks."""
-    modules = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in walk_tb(error.__traceback__))
-    if IS_LINUX or [name for name in modules if name not in sys.stdlib_module_names][-1:] != ["stretto"]:
+def needs_linux(error: ImportError | AttributeError) -> bool:
+    """Whether this system lacks a C function, or a part of the standard library that Stretto's own code has used."""
+    if IS_LINUX:
         return False
-    if isinstance(error, AttributeError):
-        return isinstance(error.obj, CDLL) or (isinstance(error.obj, ModuleType) and error.obj.__name__ in sys.stdlib_module_names)
-    return isinstance(error, ImportError) and error.name in sys.stdlib_module_names
+    if isinstance(error, AttributeError) and not isinstance(error.obj, ModuleType):
+        return isinstance(error.obj, CDLL)
+    module = error.name if isinstance(error, ImportError) else vars(error.obj)["__name__"]
+    frame, _ = list(walk_tb(error.__traceback__))[-1]
+    return module in sys.stdlib_module_names and frame.f_globals.get("__name__", "").startswith("stretto.")
