@@ -51,6 +51,10 @@ class UserCode(ABC):
         """The fields, as `Class.field`, that this code's records have beyond those of a stored layout."""
 
     @abstractmethod
+    def container_warning(self, layout: bytes) -> str:
+        """A warning of the containers that a stored layout lacks; empty if there are none, or if an `upgrade` will run."""
+
+    @abstractmethod
     def factory_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         """As `loss_check`, for stored records that would get another default on each replica."""
 
@@ -74,6 +78,9 @@ class EditRisks(Protocol):
 
     def change(self) -> str:
         """What has replayed those calls, such as "edited code"; empty if nothing has changed."""
+
+    def container_warning(self) -> str:
+        """That of the `UserCode`, for the loaded checkpoint."""
 
     def unsafe_fields(self) -> list[str]:
         """The fields that were added since the loaded checkpoint, if the cluster version is too old to normalize the records."""

@@ -42,6 +42,9 @@ class EditCheck(Part):
         """The record of the committed outcome, with the code that executes the log."""
         return Outcome(self.state.outcome_at(self.state.committed), history, self.fingerprint, self._platform)
 
+    def container_warning(self) -> str:
+        return "" if self._code is None else self._code.container_warning(self.state.loaded_layout)
+
     def unsafe_fields(self) -> list[str]:
         return list(self.state.added_fields) if self.state.configuration.cluster_version < SCHEMA_VERSION else []
 

@@ -143,6 +143,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """Of the service's files; empty for a built-in service."""
     clock_warnings: tuple[str, ...] = ()
     """The uses of clocks and randomness in those files."""
+    container_warning: str = ""
+    """The warning that its code has added containers to the data that it loaded."""
     edited_replay: str = ""
     """The warning that edited code has replayed its log."""
     methods: dict[str, MethodStats] = {}

@@ -17,6 +17,8 @@ def warn_of_code(node: Node, disk: Disk | None) -> None:
     if kinds := code.unknown_types():
         reason = "an edit of the records or enums inside these types can lose data unnoticed; use the types of docs/reference/types.md"
         logger.warning("unknown types are stored", extra={"details": {"types": kinds, "reason": reason}})
+    if reason := node.edit_check.container_warning():
+        logger.warning("containers were added", extra={"details": {"reason": reason}})
     if fields := node.edit_check.unsafe_fields():
         reason = "below cluster version 4, old records may differ between replicas, or fail in queries; run: stretto upgrade --cluster"
         logger.warning("fields were added", extra={"details": {"fields": fields, "reason": reason}})

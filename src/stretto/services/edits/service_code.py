@@ -10,15 +10,16 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from stretto.core.platforms import PLATFORM
-from stretto.core.timers import CALL_PREFIX
+from stretto.core.timers import CALL_PREFIX, HELD_SUFFIX
 from stretto.core.user_code import LossyEdit, UserCode
+from stretto.services.definition import Service
 from stretto.services.edits.clock_scan import clock_warnings
 from stretto.services.edits.layout import Layout, layout_of
 from stretto.services.edits.losses import LossFinder, VaryingDefaultFinder
 from stretto.services.edits.project import Project
 from stretto.services.instance import ServiceInstance
 from stretto.services.undo_log import Container
-from stretto.services.versions import tag_of
+from stretto.services.versions import code_version, tag_of, upgrades_of
 
 ACCEPT_EDIT = "STRETTO_ACCEPT_EDIT"
 """The environment variable that allows a loss. It holds a fingerprint, so a forgotten one does not cover the next edit."""
@@ -39,6 +40,7 @@ class ServiceCode(UserCode):
         self._operations = frozenset(tag_of(name, method.since) for name, method in newest.methods.items() if not method.is_query)
         self._operations |= frozenset(CALL_PREFIX + name for name in newest.context.timers)
         self._layouts: dict[int, bytes] = {}
+        self._container_warnings: dict[bytes, str] = {}
         if self._class not in _fingerprints:
             _fingerprints[self._class] = Project(self._class).fingerprint()
         self.fingerprint = _fingerprints[self._class]
@@ -69,6 +71,25 @@ class ServiceCode(UserCode):
             return [] if finder is None else finder.added_fields()
         except IndexError:  # a malformed layout
             return []
+
+    def container_warning(self, layout: bytes) -> str:
+        if layout not in self._container_warnings:  # each status asks
+            self._container_warnings[layout] = self._describe_added_containers(layout)
+        return self._container_warnings[layout]
+
+    def _describe_added_containers(self, layout: bytes) -> str:
+        try:
+            stored = _decode_layout(layout)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return ""
+        added = [name for name in self._containers_of(stored.version) if name not in stored.containers and not name.endswith(HELD_SUFFIX)]
+        version = code_version(self._class)
+        if not added or (stored.version < version and upgrades_of(self._class, stored.version, version).keys() - {Service.upgrade}):
+            return ""
+        return (
+            f"new containers start empty beside the old data of {self._class.__name__}, and no upgrade runs: {', '.join(added)}. If they"
+            f" must reflect that data, as an index does, fill them in `upgrade` and write version = {version + 1}"
+        )
 
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         return self._check_with(
