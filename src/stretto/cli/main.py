@@ -17,6 +17,7 @@ from stretto.cli.lazy import LazyGroup
 from stretto.cli.output import INTERRUPTED, echo
 from stretto.cli.suggestions import suggestion, unknown_command
 from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.redaction import redact
 
 _COMMANDS = {
     "cluster": "Set up, start, watch and stop a cluster on this machine.",
@@ -80,7 +81,7 @@ def run(arguments: list[str], *, owns_process: bool = False) -> int:
         status: Any = stretto.main(arguments, prog_name="stretto", standalone_mode=False, obj=owns_process)
     except click.UsageError as error:
         path = error.ctx.command_path if error.ctx is not None else "stretto"
-        return _fail(f"{path}: {_reason(error)} (see {path} --help)", 2)
+        return _fail(f"{path}: {redact(_reason(error))} (see {path} --help)", 2)
     except click.ClickException as error:
         return _fail(f"stretto: {error.format_message()}", error.exit_code)
     except click.Abort:
@@ -98,7 +99,7 @@ def run(arguments: list[str], *, owns_process: bool = False) -> int:
             raise
         return _fail(f"stretto: {line}", 2)
     except OSError as error:  # such as a full disk, if the command has no more specific message
-        prefix = "" if error.filename is None else f"{error.filename}: "
+        prefix = "" if error.filename is None else f"{redact(str(error.filename))}: "
         return _fail(f"stretto: {prefix}{error.strerror or error}", 1)
     return status if isinstance(status, int) else 0
 
