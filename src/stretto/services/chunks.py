@@ -7,7 +7,7 @@ where `after` is the last key before it.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -131,13 +131,19 @@ class ServiceRefill:
         version, parts = _decode_piece(piece)
         self._check(version, [name for name, _ in parts])
         self._version = version
-        for name, state in [(name, self._decoders[name](part)) for name, part in parts]:
+        for name, state in [(name, self._decode(name, part)) for name, part in parts]:
             container = self._containers[name]
             if name in self._begun:
                 container.load(state)
             else:
                 container.restore(state)  # in place of what `__init__` has put there
                 self._begun.add(name)
+
+    def _decode(self, name: str, part: msgspec.Raw) -> Any:
+        try:
+            return self._decoders[name](part)
+        except msgspec.ValidationError as error:
+            raise msgspec.ValidationError(f"container {name!r}: {error}") from error
 
     def finish(self) -> None:
         self._finished(self._version)
