@@ -13,7 +13,7 @@ from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
 
 PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
-*_, OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
+INDEXED, OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
 
 
 @pytest.mark.thorough
@@ -72,3 +72,33 @@ def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_
         assert "Order(item='tea', note='')" in stretto("call", "place", "1", "other")
     finally:
         cluster.stop()
+
+
+@pytest.mark.thorough
+def test_index_is_named_while_empty_and_filled_by_version_2(tmp_path, start_stretto):
+    def stretto(*arguments):
+        process = start_stretto(*arguments, cwd=tmp_path)
+        output = "".join(process.communicate(timeout=120))
+        assert process.returncode == 0, output
+        return output
+
+    def restart(source):
+        cluster.stop()
+        (tmp_path / "shop.py").write_text(source)
+        return stretto("cluster", "up")
+
+    (tmp_path / "shop.py").write_text(re.sub(r"(    @query\n)?    def .*# new\n.*|.*# new", "", INDEXED))
+    stretto("cluster", "init", "--service", "shop:Shop", "--durability", "disk", "--replicas", "1")
+    with LocalCluster(tmp_path) as cluster:
+        stretto("cluster", "up")
+        stretto("call", "place", "ada")
+
+        said = restart(INDEXED.replace("version = 2", ""))
+        assert "Shop.upgrade has not run" in said
+        assert "no upgrade runs: by_customer." in said
+        stretto("call", "place", "ada")
+
+        assert "upgrade" not in restart(INDEXED)
+        wait_for(lambda: cluster.status()[0]["metrics"]["version"] == 2, "the activation")
+        assert "[2, 1]" in stretto("call", "latest_orders", "ada")
+    assert cluster.logs[0].read_text().count("containers were added") == 1

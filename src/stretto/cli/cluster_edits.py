@@ -10,9 +10,10 @@ from stretto.runtime.local.cluster import LocalCluster
 
 
 def edit_warnings(cluster: LocalCluster, code: UserCode) -> Iterator[str]:
-    """Warn of clocks, of an edited replay, and of replicas that run other code than `code`, which is that of the files."""
+    """Warn of clocks, of an edited replay, of new containers, and of replicas that run other code than `code`, that of the files."""
     seen = Seen(cluster.config, cluster.status())
     yield from (text for kind, text in warned(seen.config, seen.members) if kind.name in ("edited_replay", "nondeterministic_service"))
+    yield from sorted({status.container_warning for status in seen.replicas.values()} - {""})
     if outdated := [index for index, status in seen.replicas.items() if status.fingerprint not in ("", code.fingerprint)]:
         text = (
             f"{seen.names(outdated)} still run{'s' * (len(outdated) == 1)} other code than the files of {cluster.config.service}. To load"
