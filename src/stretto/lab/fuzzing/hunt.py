@@ -20,9 +20,10 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from stretto.core.platforms import IS_WINDOWS
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.shrinking import shrink
-from stretto.lab.fuzzing.watchdog import IS_WINDOWS, CutShort, limit_of, violation_in, watching
+from stretto.lab.fuzzing.watchdog import CutShort, limit_of, violation_in, watching
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 

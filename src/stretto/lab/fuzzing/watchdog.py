@@ -8,7 +8,6 @@ worker process with SIGPROF, and `faulthandler` first writes the stack to a file
 from __future__ import annotations
 
 import faulthandler
-import os
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -17,10 +16,9 @@ from threading import Event, Thread, main_thread
 from time import monotonic
 from typing import IO
 
+from stretto.core.platforms import IS_WINDOWS
 from stretto.lab.simulation.result import FoundViolation
 from stretto.lab.simulation.spec import SimulationSpec
-
-IS_WINDOWS = os.name == "nt"
 
 ENDLESS = "endless run"
 """The kind of the violation."""
