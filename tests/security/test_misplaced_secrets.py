@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 import stretto
+from hosting import local_config
 from stretto.cli.main import run
+from stretto.core.config import load_config
 from stretto.core.config_http import Http
 from stretto.core.errors import ConfigurationError
 from stretto.core.redaction import redact
@@ -36,11 +38,27 @@ def test_password_of_a_malformed_url_is_not_shown(url):
         assert "sesame" not in f"{raised.value!r} {vars(raised.value)}"
 
 
-@pytest.mark.parametrize("line", ["redis --password-file sesame", "gateway --users sesame", "dashboard --listen ann:sesame@localhost"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "redis --password-file sesame",
+        "gateway --users sesame",
+        "dashboard --listen ann:sesame@localhost",
+        "status http://ann:sesame@localhost",
+    ],
+)
 def test_password_in_the_wrong_argument_is_not_shown(line, capsys, monkeypatch):
     monkeypatch.setenv("STRETTO_CLUSTER", "cluster.toml")
     assert run(line.split()) == 2
     assert "sesame" not in capsys.readouterr().err
+
+
+def test_configuration_does_not_keep_a_key_file_as_its_path(tmp_path, monkeypatch):
+    write_keys(tmp_path / "keys", new_keyring())
+    monkeypatch.setenv("STRETTO_KEYS", (tmp_path / "keys").read_text())
+    (tmp_path / "cluster.toml").write_text(local_config(1).to_toml())
+    with pytest.raises(ConfigurationError, match="has the content of a key file"):
+        load_config(tmp_path / "cluster.toml")
 
 
 def test_reprs_show_no_secret():
