@@ -18,31 +18,29 @@ from stretto.runtime.net.users import RenewedUsers, Users, read_password, read_u
 from stretto.runtime.system.sighup import surviving_hangups
 
 
-class SecretFile(click.Path):
-    """A file of passwords. If it is missing, the error does not quote its name, which may be the password itself."""
-
-    def __init__(self) -> None:
-        super().__init__(path_type=Path)
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+def check_secret_file(context: click.Context, option: click.Parameter, file: Path | None) -> Path | None:
+    """The callback for a file of passwords. If it is missing, the error does not quote its name, which may be the password itself."""
+    if file is not None:
         try:
-            Path(value).stat()
+            file.stat()
         except OSError as error:
             reason = f"cannot be read: {error.strerror}; give the path of a file, not its content"
-            raise ConfigurationError(reason, key=None if param is None else param.opts[0]) from None
-        return super().convert(value, param, ctx)
+            raise ConfigurationError(reason, key=option.opts[0]) from None
+    return file
 
 
 access_options = together(
     click.option(
         "--password-file",
-        type=SecretFile(),
+        type=click.Path(path_type=Path),
+        callback=check_secret_file,
         help="Require the password in this file.  [default: no password]",
     ),
     click.option(
         "--users",
         "users_file",
-        type=SecretFile(),
+        type=click.Path(path_type=Path),
+        callback=check_secret_file,
         help="The users who may connect: a file with a name, a role and a password in each line.",
     ),
     click.option("--certificate", type=click.Path(path_type=Path), help="Serve TLS with this certificate, a PEM file."),
