@@ -52,6 +52,14 @@ def test_connection_without_a_password_gets_one_small_request(gateway):
     assert (gateway.call("echo", body)[0], gateway.call("echo", body, ANN)[0]) == (401, 200)
 
 
+def test_malformed_request_is_not_logged(gateway):
+    with connect(gateway) as connection, connection.makefile("rb") as stream:
+        connection.sendall(b"GET / HTTP/1.1\r\nAuthorization Bearer sesame\r\n\r\n")
+        assert stream.read().split()[1] == b"400"
+    gateway.process.terminate()
+    assert "sesame" not in gateway.process.stderr.read()
+
+
 def test_silent_connections_do_not_shut_out_a_user(gateway):
     resource.prlimit(gateway.process.pid, resource.RLIMIT_NOFILE, (128, 128))
     with gateway.open("GET", "/events?topic=tea", headers=ANN) as events, ExitStack() as opened:

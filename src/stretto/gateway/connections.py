@@ -20,7 +20,7 @@ MAX_CONNECTIONS = 10_000
 
 logger = logging.getLogger("stretto.gateway")
 
-_parser_logger = logger.getChild("parser")
+_parser_logger = logging.Logger("aiohttp")  # unregistered and not Stretto's, so that no routing or configuration enables it
 _parser_logger.disabled = True  # aiohttp logs a traceback for each malformed request, besides replying with 400
 
 _HEADERS_TOO_LARGE = b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
