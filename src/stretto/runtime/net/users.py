@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 import logging
+import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -53,6 +54,11 @@ class Users:
         return user if user is not None and (user.password is None or hmac.compare_digest(user.password, password)) else None
 
 
+_EMPTY_FILE = Users(())
+_REWRITE_S = 2.0
+"""A file that is rewritten in place is empty at first, which must fail no login. It removes the users only after this many seconds."""
+
+
 class RenewedUsers(Users):
     """The users that `read()` finds in `file`, which is read again when it changes. All have passwords.
 
@@ -62,7 +68,9 @@ class RenewedUsers(Users):
     def __init__(self, file: Path, read: Callable[[Path], Users], log: logging.Logger) -> None:
         super().__init__(())
         self._renewed = Renewed([file], partial(read, file), log)
-        if not self.by_name:
+        self._users = self._renewed.value
+        self._emptied_s: float | None = None
+        if not self._users.by_name:
             raise ConfigurationError("names no user", file=file)
 
     @property
@@ -71,7 +79,14 @@ class RenewedUsers(Users):
 
     @property
     def by_name(self) -> Mapping[bytes, User]:
-        return self._renewed.value.by_name
+        users = self._renewed.value
+        if users is not _EMPTY_FILE:
+            self._users, self._emptied_s = users, None
+        elif self._emptied_s is None:
+            self._emptied_s = time.monotonic()
+        elif time.monotonic() - self._emptied_s >= _REWRITE_S:
+            self._users = users
+        return self._users.by_name
 
 
 class UserChanges:
@@ -114,8 +129,10 @@ def read_password(file: Path) -> Users:
 
 def read_users(file: Path) -> Users:
     """The users of a file: a line for each, with name, role and password. Raises ConfigurationError."""
+    if not (text := read_text(file)):
+        return _EMPTY_FILE
     users: dict[bytes, User] = {}
-    for number, line in enumerate(read_text(file).splitlines(), 1):
+    for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
         if not words or words[0].startswith("#"):
             continue
