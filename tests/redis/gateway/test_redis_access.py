@@ -5,14 +5,12 @@ import logging
 from functools import wraps
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from stretto.core.config import ClusterConfig
-from stretto.core.state_machine import encode
 from stretto.redis.gateway import registry
 from stretto.redis.gateway.server import Gateway
-from stretto.redis.store import Answer, RedisStore
+from stretto.redis.store import RedisStore
 from stretto.redis.versions import LATEST_VERSION
 from stretto.runtime.net import pending_logins
 from stretto.runtime.net.users import RenewedUsers, read_users
@@ -28,7 +26,7 @@ class Site:
     def __init__(self, folder):
         self.file = folder / "users"
         self.file.write_text("ann writer of-ann\nbob writer of-bob\n")
-        machine = ServiceMachine(RedisStore)
+        self.machine = machine = ServiceMachine(RedisStore)
 
         def call(operation, done, reads):
             asyncio.get_running_loop().call_soon(done, machine.execute(operation, NOW_NS, 1)[0])
@@ -105,12 +103,14 @@ async def test_other_clients_see_no_passwords(tmp_path):
     assert b"sesame" not in monitor.written + logs.written
 
 
-@pytest.mark.parametrize(("cluster_version", "stored"), [(3, 1), (4, 0)])
-def test_eval_ro_stores_no_script_from_cluster_version_4(cluster_version, stored):
-    machine = ServiceMachine(RedisStore)
-    machine.change_version(LATEST_VERSION, 0, 0)
-    machine.set_cluster_version(cluster_version)
-    commands = [[b"EVAL_RO", b"return 7", b"0"], [b"EVAL_RO", b"return (", b"0"]]
-    result, _ = machine.execute(encode(("run", [(0, 2, commands)])), NOW_NS, 1)
-    assert msgspec.msgpack.decode(result, type=list[Answer])[0].reply.startswith(b":7\r\n-ERR Error compiling script")
-    assert len(machine.service.scripts) == stored
+@pytest.mark.parametrize(("role", "cluster_version", "stored"), [("reader", 3, 2), ("reader", 4, 0), ("writer", 4, 2)])
+@in_loop
+async def test_eval_ro_of_a_reader_stores_no_script_from_cluster_version_4(tmp_path, role, cluster_version, stored):
+    site = Site(tmp_path)
+    site.file.write_text(f"ann {role} of-ann\n")
+    site.machine.change_version(LATEST_VERSION, 0, 0)
+    site.machine.set_cluster_version(cluster_version)
+    ann = site.connect(b"AUTH ann of-ann\r\neval_ro return(7) 0\r\nMULTI\r\nEVAL_RO return(8) 0\r\nEXEC\r\nEVAL_RO return( 0\r\n")
+    await until(lambda: b"-ERR" in ann.written)
+    assert ann.written.startswith(b"+OK\r\n:7\r\n+OK\r\n+QUEUED\r\n*1\r\n:8\r\n-ERR Error compiling script")
+    assert len(site.machine.service.scripts) == stored

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from hashlib import sha1
 
@@ -17,6 +18,10 @@ from stretto.redis.legacy import scripting as first
 from stretto.redis.lua import headers, runtime
 from stretto.redis.resp.replies import OK, CommandError, Failure, Reply, shown
 from stretto.redis.versions import Rules
+
+_READERS_EVAL_RO = b"eVaL_rO"
+"""A reader must not grow the state, but the store knows no roles. So a gateway marks a reader's EVAL_RO by this spelling, which earlier
+releases execute like any other. It is replicated, so it must not change."""
 
 _GROUP = "scripting"
 _NOT_ALLOWED = b"ERR This Redis command is not allowed from script"
@@ -42,12 +47,14 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
         return runtime.run(database.space.rules, script, code, keys, others, host)
 
 
-def _keep_and_evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
+def _keep_and_evaluate(
+    database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool, may_keep: bool = True
+) -> Reply:
     if database.space.rules.caches_only_valid_scripts:  # a wrong number of keys is reported before a wrong script
         number_of_keys(integer(count), arguments)
-    if may_write or database.space.cluster_version < 4:
+    if may_keep:
         _keep(database, script)
-    else:  # a reader may send EVAL_RO, and must not grow the state
+    else:
         _check(database, script)
     return _evaluate(database, script, count, arguments, may_write)
 
@@ -153,6 +160,18 @@ def evalsha(database: Database, name: bytes, count: bytes, *arguments: bytes) ->
 def eval_ro(database: Database, script: bytes, count: bytes, *arguments: bytes) -> Reply:
     """Runs a script that may only read."""
     return _keep_and_evaluate(database, script, count, arguments, may_write=False)
+
+
+def _readers_eval_ro(database: Database, script: bytes, count: bytes, *arguments: bytes) -> Reply:
+    return _keep_and_evaluate(database, script, count, arguments, may_write=False, may_keep=database.space.cluster_version < 4)
+
+
+COMMANDS[_READERS_EVAL_RO] = replace(COMMANDS[b"EVAL_RO"], run=_readers_eval_ro)
+
+
+def as_reader(commands: list[Sequence[bytes]]) -> list[Sequence[bytes]]:
+    """The same commands, marked so that they store no script."""
+    return [[_READERS_EVAL_RO, *words[1:]] if words[0].upper() == b"EVAL_RO" else words for words in commands]
 
 
 @command("EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
