@@ -1,5 +1,6 @@
 """The timer driver, with a machine in place of the cluster and a clock that the tests move."""
 
+import gc
 import sys
 
 import pytest
@@ -91,14 +92,17 @@ def test_operation_that_sets_a_timer_calls_nothing_of_the_driver(leader):
 
     def calls_in(machine):
         operation, called, previous = CODEC.encode("start", (1, 0.0)), [], sys.getprofile()
-        sys.setprofile(lambda frame, event, _: called.append(frame.f_code.co_name) if "stretto" in frame.f_globals["__name__"] else None)
+        gc.collect(0)  # so that no finalizer runs within the operation
+        sys.setprofile(lambda frame, *_: called.append((frame.f_globals.get("__name__", ""), frame.f_code.co_name)))
         try:
             machine.execute(operation, 0, 0)
         finally:
             sys.setprofile(previous)
-        return called
+        assert 1 in machine.service.alarms
+        return [name for module, name in called if module.startswith(("stretto", __name__))]
 
-    leader.poll()
+    leader.run("start", 1, 0.0)
+    assert leader.sweep() == [1]  # a driver touches the machine only from its first round on
     assert calls_in(leader.machine) == calls_in(newest(Alarms))
 
 
