@@ -12,7 +12,7 @@ from stretto.services.service import ServiceMachine
 from support.edited_services import BOOKINGS
 
 FROZEN = BOOKINGS.replace("[int, Booking]", "[int, frozendict[str, Booking]]")
-CHUNK = msgspec.msgpack.encode((0, [("bookings", {1: {"a": {"total": 7, "receipt": "R-17"}}})]))
+CHUNK = msgspec.msgpack.encode((0, [("bookings", [(1, {"a": {"total": 7, "receipt": "R-17"}})])]))
 needs_frozendict = pytest.mark.skipif(sys.version_info < (3, 15), reason="frozendict needs Python 3.15")
 
 
