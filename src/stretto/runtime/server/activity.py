@@ -56,8 +56,12 @@ def work_of(host: NodeHost) -> int:
 
 
 def state_bytes_of(host: NodeHost) -> int | None:
-    """The estimated size of the node's state; 0 if its machine has no estimate, and None while another state is being fetched."""
+    """The estimated size of the state of a user's service; None for any other machine, and while another state is being fetched.
+
+    Growth that the estimate misses looks like a leak. A plain state machine has no estimate, and a sample of the Redis store's keys misses
+    a few large ones. Built-in services leave no cycles anyway.
+    """
     state = getattr(host.node, "state", None)
-    if state is None or not isinstance(state.machine, SizedMachine):
-        return 0
+    if state is None or not isinstance(state.machine, SizedMachine) or state.user_code is None:
+        return None
     return state.machine.estimate_size() if state.arrival is None else None
