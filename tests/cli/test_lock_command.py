@@ -88,7 +88,14 @@ def test_group_is_killed_if_an_operator_releases_the_lock(home, locked, request)
 
 @pytest.mark.parametrize(
     ("line", "expected"),
-    [("a -- ./missing", 127), ("a -- ./cluster.toml", 126), ("a", 2), ("\udcff -- true", 2), ("a --ttl nan -- true", 2)],
+    [
+        ("a -- ./missing", 127),
+        ("a -- ./cluster.toml", 126),
+        ("a", 2),
+        ("a echo --timeout 5 x", 2),
+        ("\udcff -- true", 2),
+        ("a --ttl nan -- true", 2),
+    ],
     ids=ascii,
 )
 def test_failure_is_one_line(home, line, expected):

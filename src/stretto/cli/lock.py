@@ -33,7 +33,18 @@ _RELEASE_0_4 = 3
 """The `max_cluster_version` of the first release whose replicas report their methods."""
 
 
-@click.command()
+class _NeedsSeparator(click.Command):
+    """Requires `--` before COMMAND. Otherwise its own `--timeout` would be taken for ours, and it would run without it."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        after_separator = tuple(args[args.index("--") + 1 :]) if "--" in args else ()
+        rest = super().parse_args(ctx, args)
+        if ctx.params["arguments"] != after_separator and not ctx.resilient_parsing:
+            raise click.UsageError("write -- right before the command, as in: stretto lock NAME -- COMMAND", ctx)
+        return rest
+
+
+@click.command(cls=_NeedsSeparator)
 @click.argument("name")
 @click.argument("arguments", nargs=-1, required=True, metavar="-- COMMAND...")
 @click.option("--timeout", type=click.FloatRange(0), metavar="SECONDS", help="Wait at most this long for the lock.  [default: no limit]")
