@@ -11,6 +11,7 @@ import pytest
 
 from hosting import local_config
 from stretto.cli.main import run
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import KEYS_VARIABLE
 from stretto.core.errors import ConfigurationError
 from stretto.security.keys import read_keyring, read_keys, write_keys
@@ -44,6 +45,16 @@ def test_new_key_of_a_known_name_mentions_the_earlier_ones(arguments, is_known, 
     output = capsys.readouterr().out
     assert "for the writer" in output
     assert ("stay valid" in output, "--role" in caplog.text) == (is_known, warns)
+
+
+@pytest.mark.parametrize(("active", "status"), [(CLUSTER_VERSION, 0), (1, 1)])
+def test_cluster_upgrade_needs_an_admin_only_if_the_version_must_rise(active, status, capsys, monkeypatch):
+    members = [{"metrics": {"status": "normal", "in_service": True, "cluster_version": active}}] * 3
+    monkeypatch.setattr("stretto.runtime.admin.discovery.present_members", lambda config: (config, []))
+    monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda config: members)
+    Path("cluster.toml").write_text(local_config(3, protocol="adaptive", keys="shop.keys").to_toml())
+    assert run(["upgrade", "--cluster"]) == status
+    assert ("only an admin may" in capsys.readouterr().err) == bool(status)
 
 
 @pytest.mark.sampled

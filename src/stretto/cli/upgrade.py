@@ -46,7 +46,8 @@ def command(source: ConfigSource, cluster: bool, without: tuple[int, ...], timeo
     from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(source)
-    require_admin(config, "upgrade a cluster")
+    if not cluster:
+        require_admin(config, "upgrade the service")
     protocol_for(config)
     for index in without:
         if index >= config.n:
@@ -64,6 +65,7 @@ def command(source: ConfigSource, cluster: bool, without: tuple[int, ...], timeo
 def _upgrade_cluster(config: ClusterConfig, without: tuple[int, ...], timeout_s: float) -> tuple[int, str]:
     """Raise the cluster version. Returns the newest one, and why it is not active; empty if it is."""
     from stretto.runtime.admin.cluster_versions import cluster_versions
+    from stretto.runtime.admin.metrics import require_admin
     from stretto.runtime.admin.status import ask_members, ask_observers, statuses_of
 
     replicas = ask_members(config)[: config.n]
@@ -73,6 +75,7 @@ def _upgrade_cluster(config: ClusterConfig, without: tuple[int, ...], timeout_s:
     newest = versions.newest
     if versions.active == newest:
         return newest, ""
+    require_admin(config, "raise the cluster version")
     if outdated := versions.outdated_replicas:  # even despite --without: as the leader, release 0.2 would upgrade the service instead
         return newest, f"replicas {outdated} do not support cluster version {newest}; upgrade Stretto there, or stop them and use --without"
     if absent := [index for index, status in enumerate(statuses_of(replicas)) if not status.in_service and index not in without]:
