@@ -87,6 +87,16 @@ def test_an_empty_replica_on_another_platform_copies_the_state_instead_of_replay
     assert cluster.totals() == {100}
 
 
+@pytest.mark.parametrize(("sender", "receiver"), [("", "new"), ("new", "")])
+def test_an_empty_replica_gets_the_log_if_either_platform_is_unknown(sources, monkeypatch, sender, receiver):
+    """Release 0.4 states none. A checkpoint would lack the events that subscribers may still need."""
+    monkeypatch.setattr(PLATFORM, sender)
+    cluster = Cluster(sources.load(BOOKINGS))
+    monkeypatch.setattr(PLATFORM, receiver)
+    cluster.restart_with(cluster.service, 2)
+    assert (cluster.totals(), cluster.replicas[2].metrics()["checkpoints_installed"]) == ({100}, 0)
+
+
 def test_a_final_checkpoint_keeps_the_data_and_the_fingerprint(sources):
     cluster = Cluster(sources.load(BOOKINGS), durable=True)
     cluster.restart_with(cluster.service, is_clean=True)

@@ -25,11 +25,6 @@ class UserCode(ABC):
     accepts_loss: bool
     """Whether the operator allows this code to lose stored data."""
 
-    @property
-    def identity(self) -> str:
-        """A text that is equal for two replicas only if they run the same files on the same platform."""
-        return f"{self.fingerprint} {self.platform}"
-
     @abstractmethod
     def unknown_types(self) -> list[str]:
         """The stored kinds of type that the checks of edits cannot look into, as msgspec names them."""
