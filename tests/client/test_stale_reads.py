@@ -24,7 +24,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Counters, Records
 from stretto.catalog import protocol
 from stretto.client.observers import Observers
-from stretto.core.config import Timeouts
+from stretto.core.config import ClusterConfig, Timeouts
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
 from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.stale_reader import OnStaleReply
@@ -107,11 +107,16 @@ def test_stale_read_matches_the_clients_cluster_tag(machines):
         assert cluster.stale().call(Counters.read_counter, "calls").value == 0
 
 
+NO_MEMBERS = ClusterConfig(())
+"""The configuration of a fake client, with the default limits."""
+
+
 class TwoClusters:
     """A client of the cluster `PRESENT`, and a fake observer and host whose replies carry these cluster IDs in turn."""
 
     PRESENT, PREVIOUS = b"\1" * 16, b"\2" * 16
     life, timeout_ns = cluster_tag_of(PRESENT), 60 * 10**9
+    config = NO_MEMBERS
 
     def __init__(self, *cluster_ids):
         self.cluster_ids, self.calls = list(cluster_ids), []
@@ -178,7 +183,7 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
             """It has no sockets."""
 
     async def run() -> None:
-        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), Mock(life=0), list), Slow()
+        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), Mock(life=0, config=NO_MEMBERS), list), Slow()
 
         async def find() -> Any:
             observers._asked = cast(Any, (("127.0.0.1", 1), slow, slow))
@@ -193,7 +198,8 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
 
 def test_close_during_observer_lookup_leaks_no_socket() -> None:
     async def run() -> None:
-        observers, (ours, theirs) = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), socket.socketpair()
+        observers = Observers(asyncio.get_running_loop(), protocol("adaptive"), Mock(config=NO_MEMBERS), list)
+        ours, theirs = socket.socketpair()
 
         def look_up() -> Any:
             observers.close()

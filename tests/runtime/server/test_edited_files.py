@@ -59,6 +59,7 @@ def test_previous_address_is_kept_while_the_member_replies_there(monkeypatch, th
     peers = Peers(config, 0, Mock())
     peers.place(known)
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
+    transport.sockets.endpoint = known[0]
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], completed_lookups=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
     network_monitor, previous = NetworkMonitor(transport, Mock(is_unreadable=False), version_guard=Mock(), discovery=Mock()), known[1]

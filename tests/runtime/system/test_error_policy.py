@@ -195,7 +195,7 @@ def test_failed_reopen_leaks_no_sockets(monkeypatch):
     opened = open_client_sockets(CONFIG)
     made = []
     new = sockets._datagram_socket
-    monkeypatch.setattr(sockets, "_datagram_socket", lambda known: made.append(new(known)) or made[-1])
+    monkeypatch.setattr(sockets, "_datagram_socket", lambda *arguments: made.append(new(*arguments)) or made[-1])
     monkeypatch.setattr(type(opened), "endpoint", property(failing))
     with pytest.raises(Full):
         sockets.reopen_sockets(CONFIG, opened)
