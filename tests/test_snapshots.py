@@ -77,6 +77,7 @@ NOT_IN_SNAPSHOT = {
     **dict.fromkeys(("FailureDetector._behind_at", "FailureDetector._behind_ns"), "counts only for subscribers, and a search has none"),
     "fastpaxos.FastPath.collisions": STATISTIC,
     **{f"EditCheck.{name}": USER_CODE for name in ("was_stopped_cleanly", "peer_leaving_ns", "_has_begun", "_stored", "_replayed")},
+    "EditCheck._stored_platform": USER_CODE,
     "StateTransfer._withheld_ns": USER_CODE,
     "Group.ignored": STATISTIC,
     "StateTransfer.repairs": STATISTIC,

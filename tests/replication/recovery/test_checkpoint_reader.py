@@ -266,7 +266,9 @@ def test_a_checkpoint_is_the_state_at_its_position(seed: int, monkeypatch: pytes
     chunks: dict[Any, bytes] = {}
     readers = [Reader(state, chunks) for _ in range(3)]
     pace = random.choice([0.1, 0.3, 0.9])
-    for number in range(1, 600):
+    for number in range(1, 1_500):
+        if number >= 600 and sum(reader.finished for reader in readers) > 2:
+            break
         sessions = sorted(state.sessions.records)
         if not sessions or random.random() < 0.05:
             opened = state.append(Request(CLIENT, OPEN_SESSION, number, number, 0, ()))
