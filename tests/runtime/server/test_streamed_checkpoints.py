@@ -73,6 +73,7 @@ def test_a_replay_fetch_start_backup_and_restore_each_hold_one_state(tmp_path, m
         cluster.start(restore=tmp_path / "backup")
         peaks["restore"] = peak_bytes(cluster, 0)
         cluster.kill(0)
+        wait_for(lambda: cluster.state(0) == "died", "it has exited")
         cluster.start()
         with stretto.connect(cluster.config, request_timeout_ms=120_000) as client:
             assert client.call(Blobs.put, 0) == STATE_MB
