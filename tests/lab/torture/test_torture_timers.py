@@ -41,6 +41,11 @@ def test_a_jump_of_the_cluster_time_is_reported():
     assert found == "timer 7, at entry 1, fired within 1.00 s by its user's clock, and was set for 2.00 s"
 
 
+@pytest.mark.parametrize(("power_cut", "lag_ns", "violations"), [((5, 9), S, 0), ((5, 9), 0, 1), ((2 * S, 3 * S), S, 1)])
+def test_only_a_power_cut_may_move_a_lagging_time_and_only_up_to_true_time(power_cut, lag_ns, violations):
+    assert len(list(timer_violations(history([SET, FIRE], seen_ns=S), [power_cut], lag_ns))) == violations
+
+
 def test_an_acknowledged_timer_must_be_in_the_journal():
     assert list(timer_violations(history([SET])[:-1])) == ["the acknowledged call to set timer 7 is not in the journal"]
 

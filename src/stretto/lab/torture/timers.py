@@ -2,6 +2,10 @@
 
 No client sees a timer fire, so the service keeps a journal of all that happens to its timers. A user reads that during the run, and the
 check replays it on a model. The journal has only the cluster's time, which could itself jump. So the users' own clock is checked too.
+
+A power cut of all replicas loses the cluster's time, and they take it from their wall clocks. If it had lagged behind true time, because
+those clocks were wrong before, it jumps forward, and no replica can know how long a timer has really waited. So a timer that spans a
+power cut is checked against its due time on the true clock, instead of its delay.
 """
 
 from __future__ import annotations
@@ -138,8 +142,11 @@ def count_fired(history: Sequence[Call]) -> int:
     return sum(entry.action == "fire" for entry, _ in _journal(history))
 
 
-def timer_violations(history: Sequence[Call]) -> Iterator[str]:
-    """Describe each violation. The history must end with the calls of `UsersWithTimers.end`."""
+def timer_violations(history: Sequence[Call], power_cuts: Sequence[tuple[int, int]] = (), wall_offset_ns: int = 0) -> Iterator[str]:
+    """Describe each violation. The history must end with the calls of `UsersWithTimers.end`.
+
+    `power_cuts`: when each began and ended, by the users' clock. `wall_offset_ns`: how far true time is ahead of that clock.
+    """
     acknowledged = {call.result: call.called for call in history if isinstance(call.result, Entry)}
     due_ns: dict[int, int] = {}  # by key, for the pending timers
     settings: dict[int, tuple[Entry, int | None]] = {}  # by key: its last "set", and when a user called that, if known
@@ -150,6 +157,8 @@ def timer_violations(history: Sequence[Call]) -> Iterator[str]:
         elif entry.action == "fire":
             at_ns, (setting, set_ns) = due_ns.pop(key), settings[key]
             delay_s = (at_ns - setting.now_ns) / 1e9
+            if set_ns is not None and any(set_ns < end_ns and start_ns < seen_ns for start_ns, end_ns in power_cuts):
+                set_ns = min(set_ns, setting.now_ns - wall_offset_ns)
             if entry.now_ns < at_ns:
                 yield f"{name} fired {(at_ns - entry.now_ns) / 1e6:g} ms early"
             elif set_ns is not None and (took_s := (seen_ns - set_ns) / 1e9) < SHARE * delay_s - MARGIN_S:
