@@ -17,6 +17,7 @@ from kinds import all_if_thorough
 from slow_services import Slow
 from stretto.core.config import Timeouts
 from stretto.lab.torture.slow_syncs import slower_syncs
+from stretto.runtime.admin.metrics import fetch_metrics
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 pytestmark = pytest.mark.processes
@@ -31,7 +32,7 @@ def cluster_of(directory: Path, protocol: str, durability: str, timeouts: Timeou
 
 
 def views(cluster: LocalCluster) -> list[int]:
-    return [state["metrics"]["view"] for state in cluster.status()]
+    return [fetch_metrics(cluster.config, index, timeout_s=60)["view"] for index in range(cluster.config.n)]
 
 
 def views_known(cluster: LocalCluster) -> list[int]:
