@@ -52,5 +52,6 @@ run bench --degrade slow_disks,cpu_quota --durability disk --sessions 16 --secon
 run bench --overload memory,disk,redis,spike,greedy,large,waiters --plot pictures/goodput.png
 
 run bench --items 100000 --items 1000000 --seconds 3
+python ../tests/scale/measure.py 5000000 || status=1
 run bench --values
 exit $status
