@@ -117,7 +117,7 @@ def test_one_skip_holds_a_container_until_it_is_resumed(operator, options):
         "the timers in closings were not held\n",
     )
     operator.await_closed(ALL)
-    assert "are held" not in operator.attempt("status")[1]
+    assert "closings" not in operator.attempt("status")[1]
 
 
 def test_one_skip_suffices_when_the_next_leader_hangs_in_its_own_call(operator):

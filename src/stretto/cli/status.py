@@ -134,8 +134,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
-    if timers := timers_of(config, members):
-        lines.insert(0, Text("pending timers: " + ", ".join(f"{stats.pending:,} in {name}" for name, stats in timers.items())))
+    if pending := [f"{stats.pending:,} in {name}" for name, stats in timers_of(config, members).items() if stats.pending]:
+        lines.insert(0, Text(f"pending timers: {', '.join(pending)}"))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
     if orders_by_placement(config, members):
