@@ -131,7 +131,7 @@ class _LockedCommand:
         elif stop.si_status == signal.SIGTSTP:
             self._suspend(os.getpid())
         else:
-            return  # whoever has sent SIGSTOP will send SIGCONT
+            return  # the sender of SIGSTOP resumes the command
         if self._check_lease():
             self._signal(signal.SIGCONT)
 
