@@ -52,7 +52,9 @@ def become(system):
     for name in LIBRARIES.split():
         import_module(name)
     import_module("platform").uname()  # it keeps the result
+    import_module("asyncio").new_event_loop().close()  # from Python 3.14 on, the first loop decides the kind of all
     import_module("selectors").select = SimpleNamespace(**vars(import_module("select")))  # asyncio still needs epoll
+    import_module("shutil").os = SimpleNamespace(**vars(import_module("os")))  # the rmtree of Linux needs O_NONBLOCK
     sys.platform = system
     sys.modules.update(dict.fromkeys(["stretto.runtime.net._mmsg", "stretto.runtime.system._loop"]))
     ctypes.CDLL.__getitem__ = find_symbol
