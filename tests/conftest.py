@@ -16,6 +16,7 @@ import pytest
 from hypothesis import settings
 
 import forks
+import reserved_ports
 
 if TYPE_CHECKING:
     from hosting import Processes
@@ -129,6 +130,12 @@ def _end(process: subprocess.Popen[str]) -> None:
 
 def pytest_sessionstart() -> None:
     forks.pytest_threads.update(threading.enumerate())
+
+
+@pytest.hookimpl(wrapper=True)  # a fixture would begin after those of wider scope, which start clusters too
+def pytest_runtest_protocol():
+    with reserved_ports.kept():
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)  # before the fixtures, which start clusters

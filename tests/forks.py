@@ -36,6 +36,7 @@ from typing import IO, Any, NoReturn
 
 import pytest
 
+import reserved_ports
 import stretto
 from stretto.cli.main import run
 from stretto.lab.support import netns
@@ -148,6 +149,7 @@ def _become(arguments: Sequence[str], environment: Mapping[str, str]) -> NoRetur
         random.seed()
         node_metrics.HASH_PROBE = None  # a fork cannot adopt the cluster's hash seed, which its peers may have
         status = run(list(arguments))
+        reserved_ports.pass_to_test()
         sys.stdout.flush()
     except BaseException:
         traceback.print_exc()

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from forks import outcome
+from stretto.core.config import load_config
 from stretto.runtime.net import ports
 
 
@@ -28,6 +30,15 @@ def test_concurrent_callers_get_different_ports(monkeypatch: pytest.MonkeyPatch)
     [port] = ports.free_ports("127.0.0.1", 1)
     taken = [port, port + 1, port - 1]
     drawn = chain(taken, count(port + 2))  # somebody else may use the next ones
+    monkeypatch.setattr(ports, "randrange", lambda *_: next(drawn))
+    assert not {*taken} & {*ports.free_ports("127.0.0.1", 1)}
+
+
+@pytest.mark.processes
+def test_ports_of_a_command_stay_reserved_for_the_rest_of_a_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert outcome(["cluster", "init"], tmp_path)[0] == 0
+    taken = [replica.port for replica in load_config(tmp_path / "cluster.toml").replicas]
+    drawn = chain(taken, count(taken[0] + 2))
     monkeypatch.setattr(ports, "randrange", lambda *_: next(drawn))
     assert not {*taken} & {*ports.free_ports("127.0.0.1", 1)}
 
