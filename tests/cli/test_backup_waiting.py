@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import Future
-from itertools import chain, cycle, repeat
+from itertools import chain, count, cycle, repeat
 
 import pytest
 
@@ -31,3 +31,23 @@ def test_a_backup_gives_up_only_without_progress(tmp_path, monkeypatch, counts, 
     with BackupWriter(tmp_path / "backup", copying.header_for(config, bytes(16), 1)) as writer, pytest.raises(ClusterUnavailable):
         asyncio.run(copying.copy_state(config, protocol_for(config).message_types, 0, 1, writer, lambda text, share: shown.append(text)))
     assert shown == [f"the source is sorting its keys, step {2 + rise}" for rise in range(rises)]
+
+
+def test_an_unanswered_status_request_leaves_time_to_see_progress(monkeypatch):
+    unanswered, timeouts_s, counts = Future(), [], count(1)
+
+    def reply(request):
+        timeouts_s.append(request.args[-1])
+        if len(timeouts_s) == 1:
+            return unanswered
+        status = Future()
+        status.set_result(MemberStatus(preparation_steps=next(counts)))
+        return status
+
+    monkeypatch.setattr("stretto.runtime.system.threads.aside", reply)
+    preparation, seen = copying._Preparation(local_config(1), [0]), []
+    for poll in range(copying._POLLS):
+        seen.append(preparation.poll())
+        if not unanswered.done() and poll * copying._TIMEOUT_SECONDS / copying._POLLS >= timeouts_s[0]:
+            unanswered.set_result(MemberStatus())
+    assert any(seen)

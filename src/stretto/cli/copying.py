@@ -25,6 +25,9 @@ _TIMEOUT_SECONDS = 30.0
 _POLLS = 30
 """The number of checks for progress within that time."""
 
+_STATUS_TIMEOUT_SECONDS = _TIMEOUT_SECONDS / 3
+"""The timeout of a status request. A starved source may leave one unanswered, and it takes two more replies to see progress."""
+
 
 class _Preparation:
     """Watches the sources while no data comes. A source sorts the keys of each `Map` before its first chunk, however long that takes.
@@ -49,7 +52,7 @@ class _Preparation:
                 if 0 < previous < steps:  # a few steps also precede each chunk that is lost on its way to us
                     highest = max(highest, steps)
             if source not in self._requests:
-                self._requests[source] = aside(partial(status_or_silent, self._config, source, _TIMEOUT_SECONDS))
+                self._requests[source] = aside(partial(status_or_silent, self._config, source, _STATUS_TIMEOUT_SECONDS))
         return highest
 
 
