@@ -1,4 +1,15 @@
-"""Runs Helm on the chart, with the values of the manual."""
+"""Runs Helm on the chart, with the values of the manual.
+
+`pytest --thorough tests/chart` checks the chart in two ways. No test builds `deploy/Containerfile`, or uses kube-proxy or a CSI driver.
+
+- With Helm 4.2, and the API server and controllers of Kubernetes 1.34: all pods and claims are created under the `restricted` Pod Security
+  Standard. An upgrade is accepted, also after the StatefulSet was deleted, and another replica count is refused.
+- With the rendered commands, files and probes in Linux namespaces, as a non-root process 1 on a read-only root: the manual's installation
+  works, with a stand-in for kubectl. So do late and stale names, a rolling restart, new addresses for all pods, lost volumes, a restore,
+  and both gateways, also without IPv4.
+
+`tests/guest/inside/chart.py` runs the chart under a real kubelet.
+"""
 
 import os
 import re

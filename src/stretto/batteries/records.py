@@ -92,6 +92,7 @@ class Records(Service):
         """The first `limit` records whose keys begin with `prefix`, in the order of the keys, without those that have expired.
 
         For the next page, pass the last key as `after`; that needs cluster version 3. A page with fewer than `limit` records is the last.
+        A call takes time in proportion to the expired records that no later write has removed.
         """
         if not 1 <= limit <= MAX_LISTED:
             raise BadRecord(f"a list of {limit} records; 1 to {MAX_LISTED} are possible")

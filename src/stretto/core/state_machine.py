@@ -86,6 +86,9 @@ class StateMachine(Protocol):
 
     Replication needs no more than this. Most services are written as a `stretto.Service`, which is more convenient.
     If a configuration names a plain state machine, only these methods and `query` are used: events, versions and `restored` need a Service.
+
+    Keep `max_sessions` and `max_result_bytes` unchanged for a plain state machine, also for a restore, or replayed calls can have other
+    results.
     """
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:

@@ -7,6 +7,10 @@
 So a backlog waits in the replica and not in the kernel, where heartbeats would wait behind it. Admission is closed while the slice is over,
 while too much of the log is uncommitted, and while earlier requests wait. To the protocol, a request that waits is late, and one that is
 dropped is lost, so safety does not depend on this module.
+
+A slice lasts twice `sync_interval_ms`, and never splits a request. At most `max_pending_requests` and 32 MB wait. Each client's requests
+keep their order, and a request is dropped once its session has sent a newer one. While requests wait, reads join them as operations, and
+`adaptive` takes its slow path.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Installs the Helm chart by the commands of docs/how-to/kubernetes.md, and replaces its pods in four ways."""
+"""Installs the Helm chart by the commands of docs/how-to/kubernetes.md, and replaces its pods in four ways.
+
+It uses Kubernetes 1.34 with a kubelet, containerd, CoreDNS and local volumes, and longer timeouts and smaller resource requests than the
+chart's. A pod is deleted and a rolling upgrade is made amid writes through the HTTP gateway. The data is read back after the pods of all
+replicas were deleted at once, and after the manual's steps for an edited service.
+"""
 
 import json
 import os

@@ -22,6 +22,8 @@ A replica gives its time to clients only while f others have it too, so the next
 every time that has stamped a call. It also checks timestamps against such a *shared* time. The
 members change only when enough of those that stay have the time fresh.
 
+If a new cluster's clocks are before 14 September 2020, its time can jump when they are corrected.
+
 All times here are offsets from this machine's boot clock.
 """
 

@@ -7,6 +7,8 @@ of it has gone:
     take an extra checkpoint ---> read it, which compacts the disk ---> drop the log and undo data up to it
 
 Each replica decides alone, on a timer. Requests pay nothing for it.
+
+A plain state machine waits for its regular checkpoints. So may a container that loses a few large records among many small ones.
 """
 
 from __future__ import annotations

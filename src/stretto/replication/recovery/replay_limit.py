@@ -7,6 +7,9 @@ because one that is requested during a view change cannot commit.
   no faster than its leader, so it would never catch up with a saturated one.
 - When the log on disk has four intervals, a checkpoint replaces it.
 
+The sender gives such a transfer half of a busy core. A restart replays at most four intervals, and what
+was executed while its checkpoint was written.
+
 Each replica decides by its own clock. Safety does not depend on this module.
 """
 

@@ -8,6 +8,8 @@ Beyond that it has a *reserve*, from which the log goes on:
     less than an eighth             it accepts none; the rest is for the protocol's own records
     no ballast at all               writes wait for free space
 
+After `max_operation_ms`, the others go on without a replica that waits. `stretto status` omits an observer that waits.
+
 Space that is free again becomes ballast again. The file holds no data. A copy of the directory may leave it out.
 """
 

@@ -1,4 +1,9 @@
-"""Time by method, estimated from the call that runs at each check of the watchdog. Timing each call would slow the short ones."""
+"""Time by method, estimated from the call that runs at each check of the watchdog. Timing each call would slow the short ones.
+
+The watchdog checks four times per `leader_timeout_ms`, and at most ten times a second in a single replica. A slow call must span two
+samples, so with `leader_timeout_ms = 1000`, a call of under 0.5 s may not count as slow. One long call of C code may count only with its
+CPU time. Observers take no samples, and count only exceptions.
+"""
 
 from __future__ import annotations
 

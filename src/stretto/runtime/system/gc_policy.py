@@ -7,6 +7,8 @@ is running, so all cycles that operations have made are found, and the replies h
 A cycle that outlives that scan is freed only by a full collection, which takes time in proportion to the state. So Stretto leaves no such
 cycles: values of a state cannot form any (`stretto.services.values`), and `tests/runtime/server/test_garbage.py` checks the rest. A user's
 libraries may, so `LeakGuard` runs a full collection if objects pile up that the state does not explain.
+
+Observers have the same policy. Gateways use Python's usual collector.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The source files of a service, and their fingerprint. This module uses `importlib` to find files, and imports none of them."""
+"""The source files of a service, and their fingerprint. This module uses `importlib` to find files, and imports none of them.
+
+The fingerprint misses data files, modules in another directory of `sys.path`, a second top-level module that pip installed, the module
+that calls `combine`, and all of a project that is named like a standard module. An edit of these gets no warning.
+"""
 
 from __future__ import annotations
 
