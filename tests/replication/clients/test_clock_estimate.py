@@ -187,3 +187,21 @@ def test_a_client_stamps_nothing_once_its_wall_clock_shows_a_pause():
     assert (clock.is_known, clock.stamp()) == (True, T)
     port.error_ns = HOUR
     assert (clock.is_known, clock.stamp()) == (False, None)
+
+
+def poll(port, clock, *round_trips_ms):
+    """The replicas reply to a request that leaves now, after these times; None for one that does not reply."""
+    answer, sent_ns = reply(port, FRESH), port.now_ns
+    for round_trip_ms, replica in sorted((ms, replica) for replica, ms in enumerate(round_trips_ms) if ms is not None):
+        port.advance(sent_ns + round_trip_ms * MS - port.now_ns)
+        clock.take(replica, answer)
+
+
+def test_a_replica_is_beside_a_client_only_while_it_replies():
+    port = ClockPort(CLIENT)
+    clock = ClientClock(port, 3, None)
+    for round_trip_ms, beside in (1, 1), (None, None), (1, 1):
+        port.advance(INTERVAL_NS)
+        clock.ask(MS)
+        poll(port, clock, 20, round_trip_ms, 20)
+        assert clock.beside == beside

@@ -119,3 +119,32 @@ def test_a_result_that_is_not_the_one_that_was_asked_for_is_not_taken() -> None:
     assert client.results == []
     ((other, _),) = client.asked()
     assert other != wrong
+
+
+@pytest.mark.parametrize("beside", range(3))
+def test_the_replica_beside_the_client_is_asked_first_even_after_it_has_lacked_a_result(beside: int) -> None:
+    client = Fetching()
+    client.fetcher.prefer(beside)
+    reference = client.fetch(2_000)
+    client.fetcher.on_reply(beside, ResultReply(reference, None))
+    (first, _), (other, _) = client.asked()
+    client.fetcher.on_reply(other, ResultReply(reference, bytes(2_000)))
+    assert (first, client.results) == (beside, [bytes(2_000)])
+    client.fetcher.prefer(beside)
+    reference = client.fetch(3_000)
+    assert client.asked() == [(beside, reference)]
+
+
+def test_a_replica_beside_the_client_that_sends_no_results_is_avoided_for_a_while() -> None:
+    client = Fetching()
+    client.fetcher.prefer(1)
+    reference = client.fetch(2_000)
+    while len(client.port.sent) < 2:
+        client.fetcher.on_tick()
+    assert client.asked() == [(1, reference), (2, reference)]
+    client.fetcher.on_reply(2, ResultReply(reference, bytes(2_000)))
+    for seconds, expected in (1, 2), (4, 1):
+        client.port.advance(seconds * 1_000_000_000)
+        client.fetcher.prefer(1)
+        reference = client.fetch(3_000 + seconds)
+        assert client.asked() == [(expected, reference)]

@@ -1,5 +1,7 @@
 """The round trips that choose paths, windows and timeouts."""
 
+import pytest
+
 from stretto.replication.clocks.distances import MAX_FARTHEST_NS, MIN_SAMPLES, Distances
 
 MS = 1_000_000
@@ -33,3 +35,13 @@ def test_impossible_round_trips_are_ignored():
     distances = Distances(3)
     poll(distances, -1, 60_000, 60_000)
     assert (distances.majority_ns, distances.farthest_ns) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("round_trips_ms", "beside"),
+    [((20, 0.1, 20), 1), ((0.1, 20), 0), ((0.1,), None), ((20, 11, 20), None), ((0.3, 0.1, 0.3), None), ((0.1, 0.1, 20), None)],
+)
+def test_a_replica_is_beside_a_client_if_it_is_much_nearer_than_a_majority_in_another_zone(round_trips_ms, beside):
+    distances = Distances(3)
+    poll(distances, *round_trips_ms)
+    assert distances.beside == beside

@@ -21,6 +21,9 @@ _MAX_BACKLOG_BYTES = 1_048_576
 
 _PROMPT_ATTEMPTS = 3
 
+_AVOID_NS = 5_000_000_000
+"""For how long `prefer` has no effect after a result was overdue, in nanoseconds. A replica may report the time and yet send no results."""
+
 _LOST_NS = 5_000_000_000
 """The longest wait for a result that most replicas lack, in nanoseconds. They have dropped it, unless they are behind."""
 
@@ -47,7 +50,7 @@ class Fetch:
 
 
 class ResultFetcher:
-    """Fetches large results: a few at a time, and first from the replica that gave the last one.
+    """Fetches large results: a few at a time, and first from the replica beside the client, or else from the one that gave the last.
 
     `fetches`: by reference, in the order in which they began. `waiting`: those of them that no
     replica was asked for yet.
@@ -69,6 +72,12 @@ class ResultFetcher:
         self._giver = port.address % n
         self._asked_bytes = self._backlog_bytes = 0
         self._tick = self._repeated = 0
+        self._avoids_until_ns = 0
+
+    def prefer(self, beside: Address | None) -> None:
+        """Ask the replica beside the client first from now on, if there is one, until another has to step in."""
+        if beside is not None and self._port.now_ns >= self._avoids_until_ns:
+            self._giver = beside
 
     def follow(self, n: int) -> None:
         """Repeat the outstanding requests to the `n` members of a new epoch."""
@@ -162,6 +171,7 @@ class ResultFetcher:
             if not fetch.calls:
                 self._end(fetch)
             elif fetch.attempts and self._tick >= fetch.next_tick:
+                self._avoids_until_ns = now_ns + _AVOID_NS
                 self._ask(fetch, (fetch.source + 1) % self._n)
             for call in late:
                 self._fail(call, self._timeout_of(fetch))
@@ -176,4 +186,5 @@ class ResultFetcher:
         """The fetches as plain data."""
         fetches = self.fetches.values()
         states = [[fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick] for fetch in fetches]
-        return [self._giver, self._repeated, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]
+        avoids = self._port.now_ns < self._avoids_until_ns
+        return [self._giver, avoids, self._repeated, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]

@@ -49,6 +49,14 @@ class Distances:
             self.majority_ns = sorted(self._shortest_ns.values())[self._majority - 1]
 
     @property
+    def beside(self) -> Address | None:
+        """The nearest replica, if a majority is in another zone and more than twice as far. One sample of each is enough."""
+        if self.majority_ns < ZONE_NS:
+            return None
+        nearest = min(self._shortest_ns, key=self._shortest_ns.__getitem__)
+        return nearest if 2 * self._shortest_ns[nearest] < self.majority_ns else None
+
+    @property
     def is_beside_replica(self) -> bool | None:
         """Whether the nearest replica is less than half as far as a majority; None while there are too few samples."""
         if sum(len(samples) >= MIN_SAMPLES for samples in self._recent_ns.values()) < self._majority:
