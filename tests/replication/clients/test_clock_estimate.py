@@ -205,3 +205,36 @@ def test_a_replica_is_beside_a_client_only_while_it_replies():
         clock.ask(MS)
         poll(port, clock, 20, round_trip_ms, 20)
         assert clock.beside == beside
+
+
+def idle_after_a_call(round_trip_ms):
+    """Returns the clock, its port, and for each request of the idle time whether the estimate was usable until its replies came."""
+    port = ClockPort(CLIENT)
+    clock, were_known = ClientClock(port, 3, None), []
+    clock.ask(MS)
+    poll(port, clock, round_trip_ms, 0, round_trip_ms)
+    port.take_sent()
+    while "time" in port.timers:
+        port.advance(port.timers.pop("time") - port.now_ns)
+        clock.on_timer()
+        were_known.append(port.boot_ns + round_trip_ms * MS < clock.until_ns)
+        poll(port, clock, round_trip_ms, 0, round_trip_ms)
+    return clock, port, were_known
+
+
+def test_a_distant_client_keeps_the_time_for_a_minute_after_its_last_call():
+    _, port, were_known = idle_after_a_call(5)
+    assert were_known == [True] * 40
+    assert 60_000 * MS <= port.now_ns < 62_000 * MS
+
+
+def test_a_near_client_does_not_ask_for_the_time_while_it_is_idle():
+    assert idle_after_a_call(4)[2] == []
+
+
+def test_a_client_votes_on_its_placement_only_when_it_calls():
+    clock, port, _ = idle_after_a_call(20)
+    assert {request.is_beside_replica for _, request in port.take_sent()} == {None}
+    port.advance(300 * MS)
+    clock.ask(MS)
+    assert {request.is_beside_replica for _, request in port.take_sent()} == {True}
