@@ -28,7 +28,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259")
+COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
@@ -211,6 +211,32 @@ def make_shop(commit, folder):
         kill(folder)
 
 
+def make_timers(commit, folder):
+    """A service with pending, recurring and failing timers, and what it answers. The logs hold fired timers and normalized records."""
+    import old_timers
+
+    def reserve(seats, numbers):
+        for number in numbers:
+            seats.reserve(number, f"guest {number}", old_timers.CENTURY_S if number % 2 else 0.0, every=60.0 * (number % 4 == 1))
+        while seats.progress()[0] < numbers.stop // 2:
+            time.sleep(0.05)
+
+    file = new_cluster(commit, folder, 33, "--service", "old_timers:Seats")
+    with tempfile.TemporaryDirectory() as code, chdir(code):  # replicas import from their working directory first
+        Path("old_timers.py").write_text(Path(old_timers.__file__).read_text().replace(old_timers.ADDED_FIELD, ""))
+        with running(folder), stretto.connect(file) as cluster:
+            reserve(cluster.service(old_timers.Seats), range(CHECKPOINT_OPERATIONS))
+    with running(folder), stretto.connect(file) as cluster:
+        seats = cluster.service(old_timers.Seats)
+        reserve(seats, range(CHECKPOINT_OPERATIONS, CHECKPOINT_OPERATIONS + 8))
+        seats.reserve(1_000, "fails", 0.0)
+        while not seats.progress()[1]:
+            time.sleep(0.05)
+        Path(folder, "answers").write_text(repr(seats.all()))
+        back_up(commit, folder)
+        kill(folder)
+
+
 def make_alarm(commit, folder):
     """A key-value store whose memory alarm is raised. The logs end with writes that it has refused."""
     file = new_cluster(commit, folder, 31)
@@ -321,16 +347,17 @@ def connected(folder):
 GROUPS = ("north", "south")
 OTHERS = {
     "behind": (["e079fa5"], make_behind),
-    "killed": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_killed),
-    "service": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_service),
-    "keys": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_keys),
-    "redis": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_redis),
-    "groups": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_groups),
-    "batteries": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_batteries),
-    "replaced": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259"], make_replaced),
+    "killed": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_killed),
+    "service": (["e079fa5", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_service),
+    "keys": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_keys),
+    "redis": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_redis),
+    "groups": (["a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_groups),
+    "batteries": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_batteries),
+    "replaced": (["4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_replaced),
     "payments": (["4cfde485"], make_payments),
-    "shop": (["a03af3d6", "feadf7aa", "862ba259"], make_shop),
-    "alarm": (["a03af3d6", "feadf7aa", "862ba259"], make_alarm),
+    "shop": (["a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_shop),
+    "alarm": (["a03af3d6", "feadf7aa", "862ba259", "af12ce3b"], make_alarm),
+    "timers": (["af12ce3b"], make_timers),
 }
 
 if __name__ == "__main__":

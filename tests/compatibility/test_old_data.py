@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import msgspec
 import old_batteries
 import old_shop
+import old_timers
 import pytest
 from old_data import CHECKPOINT_OPERATIONS, COMMITS, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents, unpacked
 from old_payments import Payments
@@ -136,6 +137,18 @@ def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_or
             shop = client.service(old_shop.Shop)
             assert repr(shop.all()) == (tmp_path / "answers").read_text()
             assert shop.add(100, {"tea": 1}).note == "tea"
+
+
+@pytest.mark.thorough
+@recordings("timers")
+def test_timers_and_normalized_records_are_kept_and_timers_fire(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            seats = client.service(old_timers.Seats)
+            assert repr(seats.all()) == (tmp_path / "answers").read_text()
+            assert seats.progress()[1] == 1
+            seats.expire_now(3)
+            wait_for(lambda seats=seats: seats.all()[1][-1] == 3, "the timer has fired")
 
 
 @pytest.mark.thorough
