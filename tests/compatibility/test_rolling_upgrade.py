@@ -99,7 +99,8 @@ def cluster(request, tmp_path):
 @pytest.mark.parametrize(
     ("old", "old_version", "refusal"),
     [
-        pytest.param("0.4", 3, f"cluster version {CLUSTER_VERSION} is active", id="0.4"),
+        pytest.param("0.5", 4, f"cluster version {CLUSTER_VERSION} is active", id="0.5"),
+        pytest.param("0.4", 3, f"cluster version {CLUSTER_VERSION} is active", id="0.4", marks=pytest.mark.release),
         pytest.param("0.3", 2, f"cluster version {CLUSTER_VERSION} is active", id="0.3", marks=pytest.mark.release),
         pytest.param("0.2", 1, f"version {FENCE}", id="0.2", marks=pytest.mark.release),
     ],

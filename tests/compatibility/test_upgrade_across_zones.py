@@ -122,7 +122,7 @@ def assert_linearizable(history):
         latest_call_ns = max(latest_call_ns, called_ns)
 
 
-@pytest.mark.parametrize("old_release", ["0.4", pytest.param("0.3", marks=pytest.mark.release)])
+@pytest.mark.parametrize("old_release", ["0.5", *(pytest.param(each, marks=pytest.mark.release) for each in ("0.4", "0.3"))])
 def test_old_release_upgrades_and_goes_back_without_a_failed_or_stale_call(cluster, tmp_path, old_release):
     old = compiled(source_of(RELEASES[old_release], tmp_path))
     for index in REPLICAS:

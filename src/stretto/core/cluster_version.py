@@ -2,10 +2,10 @@
 
 It is part of the replicated configuration, so a changed rule applies from one log position on at
 every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2,
-version 2 those of 0.3, and version 3 those of 0.4.
+version 2 those of 0.3, version 3 those of 0.4, and version 4 those of 0.5.
 """
 
-CLUSTER_VERSION = 4
+CLUSTER_VERSION = 5
 """The newest cluster version that this release supports."""
 
 SCHEMA_VERSION = 4
