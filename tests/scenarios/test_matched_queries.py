@@ -210,12 +210,15 @@ def test_speculative_paxos_still_needs_a_superquorum():
     assert Cluster(name="speculative").read((0, 1)) is None
 
 
-def test_a_query_that_collides_with_a_write_does_not_wait_for_slow_followers():
+@pytest.mark.parametrize(("replicas", "result"), [((0, 1, 2), None), ((0, 1, 2, 3, 4), b"")])
+def test_a_query_that_collides_with_a_write_waits_only_briefly_for_other_followers(replicas, result):
     cluster = Cluster(5)
     cluster.write(cluster.first, b"a", (0, 1))
     cluster.match([1])
-    assert cluster.read((0, 1, 2)) is None
-    assert cluster.waiting(Request)
+    assert cluster.read(replicas) == result
+    assert not cluster.waiting(Request)
+    cluster.run(MS)
+    assert cluster.reader.metrics()["outstanding"] == 0
 
 
 @pytest.fixture
@@ -269,9 +272,8 @@ def test_no_query_is_relayed_while_a_follower_runs_an_older_release(colliding):
     colliding.replicas[2].leader_log.pause_at = None  # its PrepareOk then lacks the flag
     colliding.settle()
     colliding.write(colliding.second, b"b", [0])
-    assert colliding.read(range(3)) is None
+    assert colliding.read(range(3)) == b"a"  # from the followers, which do not have the write yet
     assert not colliding.waiting(Relay)
-    assert colliding.waiting(Request)
 
 
 def test_held_queries_stay_within_the_memory_budget(colliding):

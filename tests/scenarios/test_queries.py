@@ -218,6 +218,7 @@ def test_differing_replies_lead_to_no_slow_path() -> None:
     stage = cluster.stage
     cluster.begin("add", 5)
     stage.deliver(Request, to=0)
+    stage.deliver(Request, to=1)
     read = cluster.begin("read", reads=True)
     stage.deliver(Query)
     stage.deliver(QueryReply)
