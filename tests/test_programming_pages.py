@@ -106,7 +106,8 @@ def test_readme(reader):
 def test_client_reference(reader, capsys):
     reader.run("stretto cluster init")
     reader.run("stretto cluster up")
-    *programs, pipeline = (code for _, code in blocks(page("reference/client")))
+    _steps, calls = page("reference/client").split("## Calls")
+    *programs, pipeline = (code for _, code in blocks(calls))
     names = {}
     for program in programs:
         exec(program, names)
@@ -129,7 +130,8 @@ def test_tutorial_and_the_pages_that_continue_it(reader):
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", ["handle-errors", "locks", "queues", "timers"])
 def test_how_to(reader, name):
-    text = page(f"how-to/{name}")
+    """tests/batteries/test_page.py runs the later sections on locks, and tests/operations/test_timer_outages.py those on timers."""
+    text = re.split(r"## Semaphores|## Stop a timer", page(f"how-to/{name}"))[0]
     assert "```console" in text
     reader.follow(text)
 
@@ -171,11 +173,12 @@ def test_recurring_job_is_queued_at_each_full_period_and_does_not_pile_up():
 
 @pytest.mark.thorough
 def test_transactions_and_repair(reader):
-    reader.follow(page("how-to/transactions"))
+    steps, repair_steps = page("how-to/transactions").split("## Repair the store")
+    reader.follow(steps)
     reader.run("stretto backup make south.backup --config south/cluster.toml")
     reader.run("stretto cluster down south")
     reader.run("stretto cluster up south --restore south.backup")
-    preview, repair = reader.follow(page("how-to/repair-a-store"))
+    preview, repair = reader.follow(repair_steps)
     assert "backup" in preview
     assert repair.startswith(preview)
     assert reader.run("python transfer.py") == "(70, 60)\n"

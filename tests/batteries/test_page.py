@@ -1,4 +1,4 @@
-"""The examples of docs/reference/batteries.md run as they stand there, on a real cluster whose leader is killed."""
+"""The examples of docs/reference/batteries.md and docs/how-to/locks.md run as written, on a real cluster whose leader is killed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from stretto.testing import local
 
 pytestmark = pytest.mark.xdist_group("pages")
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "batteries.md").read_text(encoding="utf-8")
-[SERVICES, *EXAMPLES] = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+DOCS = Path(__file__).parents[2] / "docs"
+EXAMPLE = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+[SERVICES, *OTHERS] = EXAMPLE.findall((DOCS / "reference" / "batteries.md").read_text(encoding="utf-8"))
+EXAMPLES = [*EXAMPLE.findall((DOCS / "how-to" / "locks.md").read_text(encoding="utf-8")), *OTHERS]
 
 
 class Enough(Exception):

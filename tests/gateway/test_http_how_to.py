@@ -18,7 +18,7 @@ PAGE = (Path(__file__).parents[2] / "docs/how-to/call-over-http.md").read_text()
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_steps_print_what_the_page_says(tmp_path, start_stretto, capsys, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
-    start, serve, curl, program, _ = (dedent(block).strip() for block in re.findall(r"```\w+\n(.*?)```", PAGE, re.DOTALL))
+    start, serve, curl, program, _ = (dedent(block).strip() for block in re.findall(r"```(?:sh|python)\n(.*?)```", PAGE, re.DOTALL))
     try:
         for line in start.splitlines():
             assert forks.outcome(line.split()[1:], tmp_path)[0] == 0

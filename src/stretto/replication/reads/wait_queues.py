@@ -5,6 +5,16 @@
 
 Only the first waiter calls the service. When it leaves, the next one does. This is soft state, and only a hint: the service's operations
 decide who gets what. Heartbeats rebuild the queues at a new leader, in the same order, and a client that sends none loses its turn.
+
+Callers are served out of order in these cases:
+
+- A new caller tries once before it queues. A thread or task that asks for the lock that it has just released queues first, but only every
+  0.25 s if it found no waiters, or if the lock has several permits.
+- If the first waiter's process dies or pauses, or its event loop blocks, the next one takes over after about a second; over HTTP, within
+  two.
+- A waiter over HTTP that is first for two seconds rejoins at its position, and the next one may try meanwhile.
+- If a client cannot reach the leader for a second, its longest waiter tries too.
+- A waiter that is not first still tries every 30 s, and at its timeout.
 """
 
 from __future__ import annotations
