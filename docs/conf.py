@@ -8,6 +8,9 @@ from pathlib import Path
 from runpy import run_path
 from typing import Any
 
+from sphinx import addnodes
+from sphinx.environment.adapters.toctree import TocTree
+
 REFERENCE = run_path(str(Path(__file__).with_name("reference.py")))
 
 project = "Stretto"
@@ -73,10 +76,24 @@ def generated_pages(app: Any, environment: Any, *changes: object) -> list[str]:
     return [page for page in environment.found_docs if REFERENCE["MARKER"].search(Path(environment.doc2path(page)).read_text("utf-8"))]
 
 
+INTERNALS = "internals"
+"""The first page for researchers and contributors. It and the pages that it lists have a navigation of their own."""
+
+
+def choose_navigation(app: Any, page: str, template: str, context: dict[str, Any], doctree: object) -> None:
+    """Give the sidebar only the pages for this page's readers. Sphinx would show those of the whole site."""
+    root = INTERNALS if page in (INTERNALS, *app.env.toctree_includes[INTERNALS]) else "index"
+    lists = app.env.get_doctree(root).findall(addnodes.toctree)
+    resolved = (TocTree(app.env).resolve(page, app.builder, each, maxdepth=1, titles_only=True, includehidden=True) for each in lists)
+    html = "".join(app.builder.render_partial(each)["fragment"] for each in resolved)
+    context["toctree"] = lambda **options: html
+
+
 def setup(app: Any) -> None:
     """Called by Sphinx."""
     app.connect("env-get-outdated", generated_pages)
     app.connect("source-read", generate)
     app.connect("source-read", resolve_outside)
+    app.connect("html-page-context", choose_navigation, priority=400)  # before the theme, which calls `toctree`
     app.connect("autodoc-process-docstring", mark_code)
     app.connect("autodoc-process-signature", shorten_types)

@@ -20,6 +20,7 @@ from stretto.core.config_rules import RELATIONS
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.gateway import handlers  # noqa: F401 (it fills the command table)
 from stretto.redis.gateway.command_table import OWN
+from stretto.runtime.admin.health import KINDS
 from stretto.runtime.admin.prometheus import METRICS
 
 MARKER = re.compile(r"^<!-- generated: ([\w-]+) -->$", re.MULTILINE)
@@ -90,6 +91,11 @@ def metrics() -> str:
     return "\n\n".join(f"`{metric.name}` ({metric.kind})\n: {_sentence(metric.meaning)}" for metric in METRICS)
 
 
+def warnings() -> str:
+    """The kinds of health warnings, as their alerts describe them."""
+    return "\n\n".join(f"`{kind.name}` ({kind.severity})\n: {_sentence(kind.meaning.rstrip('.'))}" for kind in KINDS)
+
+
 def commands() -> str:
     """The help of every command."""
     root = click.Context(stretto, info_name="stretto", terminal_width=84, max_content_width=84, **stretto.context_settings)
@@ -115,4 +121,4 @@ def redis() -> str:
     return table(("group", "commands"), ((group, " ".join(sorted(groups[group]))) for group in sorted(groups)))
 
 
-PARTS: dict[str, Callable[[], str]] = {part.__name__: part for part in (settings, relations, exchanges, metrics, commands, redis)}
+PARTS: dict[str, Callable[[], str]] = {part.__name__: part for part in (settings, relations, exchanges, metrics, warnings, commands, redis)}

@@ -72,11 +72,25 @@ def test_commands_and_options_that_are_named_exist(page):
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= {*options, "--help"}, line
 
 
+def without_blocks(document: Path) -> str:
+    return re.sub(r"^ *```.*?^ *```$", "", document.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(document: Path) -> set[str]:
+    """The anchors that a code host makes of the headings."""
+    headings = re.findall(r"^#+ (.+)", without_blocks(document), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading)).lower().replace(" ", "-") for heading in headings}
+
+
 @pytest.mark.parametrize("document", sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]), ids=lambda path: path.name)
 def test_links_lead_somewhere(document: Path) -> None:
-    prose = re.sub(r"^ *```.*?^ *```$|`[^`\n]*`", "", document.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
-    targets = re.findall(r"\]\(([^)#]+)", prose)
-    assert [target for target in targets if "://" not in target and not (document.parent / target).exists()] == []
+    broken = []
+    for link in re.findall(r"\]\(([^)]+)\)", re.sub(r"`[^`\n]*`", "", without_blocks(document))):
+        file, _, anchor = link.partition("#")
+        target = document.parent / file if file else document
+        if "://" not in link and (not target.exists() or (anchor and target.suffix == ".md" and anchor not in anchors(target))):
+            broken.append(link)
+    assert broken == []
 
 
 SOURCES = sorted(path for folder in ("src", "examples") for path in (ROOT / folder).rglob("*.py"))

@@ -89,7 +89,7 @@ def repair_damaged_data(machines):
 
 
 def change_members(machines):
-    machines.follow("observers")
+    machines.follow("replace-a-member#Add an observer")
     start, wait, *_ = commands("replace-a-member#Replace a member")
     machines.run(*(command.replace("10.0.0.4", "10.0.0.5") for command in (start, wait)))
     add, remove = commands("replace-a-member#Add or remove members")
@@ -106,8 +106,8 @@ def change_members(machines):
 
 def restore(machines, backup):
     """Return the restored greeting."""
-    machines.unit_file += blocks("restore", "ini")[0].replace("orders.backup", backup)
-    return machines.run(*(command.replace("orders.backup", backup) for command in commands("restore#On several machines")))
+    machines.unit_file += blocks("back-up", "ini")[0].replace("orders.backup", backup)
+    return machines.run(*(command.replace("orders.backup", backup) for command in commands("back-up#Restore a backup")))
 
 
 def recover_from_quorum_loss(machines):
@@ -134,7 +134,7 @@ def test_pages_from_deployment_to_quorum_loss(machines):
     machines.follow("../reference/file-formats")
     repair_damaged_data(machines)
     change_members(machines)
-    machines.follow("back-up")
+    machines.follow("back-up#Make a backup")
     machines.run("stretto kv put greeting lost")
     assert restore(machines, "orders.backup") == "hello\n"
     recover_from_quorum_loss(machines)
@@ -161,9 +161,9 @@ def test_replace_restore_and_skip_on_one_machine(one_machine):
     assert "127.0.0.1:7004" in machines.run(up, status)
     shutil.rmtree(machines.directory / "new.data")
 
-    machines.follow("back-up")
+    machines.follow("back-up#Make a backup")
     machines.run("stretto call add 1")
-    machines.follow("restore#On one machine")
+    machines.follow("back-up#Restore on one machine")
 
     machines.start(1, "stretto call wait")
     wait_for(lambda: "busy for" in machines.attempt(1, "stretto status")[1], "the operation blocks the replicas")

@@ -2,6 +2,7 @@
 
 import ast
 import re
+from runpy import run_path
 
 import pytest
 from manual_machines import ROOT, commands, section
@@ -31,18 +32,19 @@ def test_quoted_messages_and_log_events_are_in_the_source():
     strings = set().union(*map(string_literals, modules))
     messages = set(first_column(section("troubleshoot#Messages"))) - {"Connection refused"}  # that one is the system's
     assert {message for message in messages if not any(message in string for string in strings)} == set()
-    assert set(first_column(section("../reference/monitoring#Log events"))) - strings == set()
+    events = re.findall(r"^- `([^`]+)`(?: and `([^`]+)`)?", section("monitor#The log"), re.MULTILINE)
+    assert events
+    assert {event for pair in events for event in pair if event} - strings == set()
 
 
 def test_every_warning_is_listed_under_its_severity():
-    critical, others = section("../reference/monitoring#Warnings").split("With the other kinds")
-    listed = dict.fromkeys(first_column(critical), "critical") | dict.fromkeys(first_column(others), "warning")
-    assert listed == {kind.name: kind.severity for kind in KINDS}
+    page = run_path(str(ROOT / "docs" / "reference.py"))["expand"](section("monitor#Warnings"))
+    assert re.findall(r"^`(\w+)` \((\w+)\)\n: \S", page, re.MULTILINE) == [(kind.name, kind.severity) for kind in KINDS]
 
 
 def test_named_metrics_exist():
     exporter = (PACKAGE / "runtime" / "admin" / "prometheus.py").read_text(encoding="utf-8")
-    named = re.findall(r"`(stretto_\w+)`", section("overload") + section("monitor") + section("../reference/monitoring"))
+    named = re.findall(r"`(stretto_\w+)`", section("overload") + section("monitor"))
     assert named
     assert [name for name in named if f'"{name}"' not in exporter] == []
 
