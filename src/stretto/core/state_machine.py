@@ -290,6 +290,12 @@ def set_cluster_version(machine: StateMachine, cluster_version: int) -> None:
         machine.set_cluster_version(cluster_version)
 
 
+def set_max_result_bytes(machine: StateMachine, max_bytes: int) -> None:
+    """Tell a machine the limit of results, if it has such a method. All replicas call this at the same position."""
+    if setter := getattr(machine, "set_max_result_bytes", None):
+        setter(max_bytes)
+
+
 @runtime_checkable
 class SchemaMachine(StateMachine, Protocol):
     """A state machine whose stored types may be edited between two starts; see `stretto.replication.rsm.schema`."""
@@ -413,6 +419,7 @@ _OPTIONAL = (
     "raise_shortages",
     "set_memory_alarm",
     "set_cluster_version",
+    "set_max_result_bytes",
     "schema_checksum",
     "normalize",
     "normalization_seconds",

@@ -96,6 +96,7 @@ class ServiceContext:
         "is_initialized",
         "journal",
         "lazy_attributes",
+        "max_result_bytes",
         "may_grow",
         "memory_alarm",
         "random",
@@ -118,6 +119,7 @@ class ServiceContext:
         self.events: list[tuple[str, bytes]] = []
         self.random: Random | None = None
         self.cluster_version = 1  # the machine sets it after the service's `__init__`, whose effects must not depend on it
+        self.max_result_bytes = 1 << 62  # likewise
         self.memory_alarm = False
         self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
         self.allowed_bytes = 0  # by how much it may grow the state otherwise; reset likewise

@@ -60,6 +60,7 @@ class DeterminismCheck:
         self._service = service
         with warnings.catch_warnings(action="ignore"):  # the first instance has given the same warnings
             self._machine = newest(type(service), upgrade_ns)
+        self._machine.set_max_result_bytes(service.__stretto_context__.max_result_bytes)
         self._machine.on_mistake = lambda error, location: None
         self._writes = WriteRecorder(self._machine.service.__stretto_context__.containers)
         self._stale = _StaleCopies()

@@ -191,6 +191,11 @@ class ServiceMachine:
             instance.context.cluster_version = cluster_version
         self._show(self.version)
 
+    def set_max_result_bytes(self, max_bytes: int) -> None:
+        """Let operations refuse data that no call could return. The caller enforces the limit; a machine outside a cluster has none."""
+        for instance in self._instances:
+            instance.context.max_result_bytes = max_bytes
+
     def with_legacy_rules(self) -> ServiceMachine:
         """See LegacyMachine. An event had to be plain data: publishing a path or a pydantic model made the call fail."""
         machine = ServiceMachine(type(self._instances[-1].service))

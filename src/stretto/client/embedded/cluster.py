@@ -76,6 +76,7 @@ class EmbeddedReplica:
         self.broker = Broker(self.cluster_id)
         started_ns = time.time_ns()
         self._machine = newest(service_class, started_ns)
+        self._machine.set_max_result_bytes(limits.max_result_bytes)
         self._machine.on_mistake = _log_exception
         self.inspector = CallInspector(self._machine)
         self._determinism = DeterminismCheck(self._machine.service, started_ns) if check_determinism else None

@@ -25,6 +25,7 @@ from stretto.core.state_machine import (
     StateMachine,
     VersionedMachine,
     set_cluster_version,
+    set_max_result_bytes,
 )
 from stretto.lab.verify.conformance.replies import ReplyObserver
 from stretto.lab.verify.history import Operation
@@ -220,6 +221,8 @@ class CallObserver:
             if [*results] != [expected]:
                 reason = f"the log has {shortened(results)} for version {version} at position {position}, not {shortened(expected)}"
                 raise Violation("wrong result", reason)
+        if others:
+            set_max_result_bytes(machine, others[0])
         if skipped is not None:
             self._skip(position, *skipped)
 
