@@ -1,5 +1,7 @@
 """Dead jobs are logged once they are committed, and counted."""
 
+from random import Random
+
 import pytest
 
 import stretto
@@ -22,6 +24,10 @@ UNTIL_LAST_ATTEMPT = [
     *(call for attempt in range(1, 10) for call in (("return_job", (1, attempt)), TAKE)),
 ]
 MS = 1_000_000
+
+
+class LateQueues(Queues):
+    version = late_finish_since = 2
 
 
 @pytest.fixture
@@ -90,7 +96,39 @@ def test_many_queues_are_counted_over_several_requests(monkeypatch):
         machine.execute(CODEC.encode("put_job", (queue, b"")), 1, 0)
     assert [service_metrics(machine)["dead_jobs"] for _ in range(3)] == [2, 2, 3]
     machine.execute(CODEC.encode("take_job", ("a/dead", 1_000)), 1, 0)
+    machine.execute(CODEC.encode("finish_job", (2, 1)), 1, 0)
     assert [service_metrics(machine)["dead_jobs"] for _ in range(3)] == [3, 3, 2]
+
+
+@pytest.mark.parametrize("service", [Queues, LateQueues])
+@pytest.mark.parametrize("queues_per_step", [1, 2, 500])
+def test_a_dead_job_counts_once_whether_it_is_ready_leased_or_delayed(monkeypatch, service, queues_per_step):
+    monkeypatch.setattr(dead_jobs, "QUEUES_PER_STEP", queues_per_step)
+    queues, random, machine, counts = ["a/dead", "b", "c/dead", "d/dead"], Random(1), newest(service), []
+    for queue in queues:
+        machine.execute(CODEC.encode("put_job", (queue, b"")), 1, 0)
+    for now_ms in range(1, 40):
+        call = CODEC.encode("take_job", (random.choice(["a/dead", "c/dead", "d/dead", "empty"]), random.randint(1, 8)))
+        job = CODEC.decode("take_job", machine.execute(call, now_ms * MS, 0)[0])
+        if not isinstance(job, int) and random.random() < 0.5:
+            machine.execute(CODEC.encode("return_job", (job.number, job.attempt, random.randrange(5))), now_ms * MS, 0)
+        counts.append(service_metrics(machine)["dead_jobs"])
+    assert set(counts[5:]) == {3}
+
+
+def test_retried_jobs_are_found_behind_many_delayed_ones(monkeypatch):
+    monkeypatch.setattr(dead_jobs, "JOBS_PER_STEP", 2)
+    machine = newest(Queues)
+    for delay_ms, queue in enumerate(["a"] * 4 + ["a/dead"] * 3, 1):
+        machine.execute(CODEC.encode("put_job", (queue, b"", 0, delay_ms)), 1, 0)
+    assert [service_metrics(machine)["dead_jobs"] for _ in range(6)] == [0, 0, 2, 3, 3, 3]
+
+
+def test_a_job_whose_last_attempt_renews_its_lease_is_not_counted():
+    machine = newest(Queues)
+    for call in [*UNTIL_LAST_ATTEMPT, ("return_job", (1, 10, 60_000))]:
+        machine.execute(CODEC.encode(*call), 1, 0)
+    assert service_metrics(machine) == {"dead_jobs": 0}
 
 
 def test_a_service_without_queues_has_no_count():

@@ -6,7 +6,7 @@
         send(job.value)                                # done when the block ends; tried again if it raises
 
 A worker has a job for the time of its lease, which is renewed while the block runs. If the worker dies or fails, another one gets the job.
-A job that was tried too often goes to the queue "mail/dead", and the replicas log that.
+A job that was tried too often goes to the queue "mail/dead", and the replicas log that. `stretto.batteries.workers` serves both queues.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from stretto.moved import functions_of
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.definition import ServiceContext
 from stretto.services.service import Service, operation, query
+from stretto.services.values.encoding import encode_value
 
 T = TypeVar("T")
 
@@ -54,6 +55,12 @@ _LONGEST_PAUSE_S = 1.0
 """The longest pause between the calls of the first waiter, in seconds. No event announces a job that is put or returned with a delay."""
 _MIN_BOUND, _MAX_BOUND = -(1 << 62), 1 << 62
 _TOPIC_PREFIX = "queue "
+_NO_BLOCKING_VERSION = 5
+"""The cluster version from which neither a job that keeps failing nor one that is too large holds up the others."""
+_JOB_GROWTH_BYTES = 16
+"""By how much an encoded job can grow, through its attempts and the name of its dead queue."""
+_TOO_LARGE_DELAY_MS = 60_000
+"""The delay of a job that is too large to be taken. The limit may have been raised by then."""
 
 _scans = WeakKeyDictionary[ServiceContext, DeadJobScan]()
 """By service. A scan is no replicated state, so it cannot be an attribute."""
@@ -72,7 +79,7 @@ class JobLost(StrettoError):
 
 
 class Job(msgspec.Struct, frozen=True, gc=False):
-    """A job of a queue. `attempt`: how often a worker has taken it; `number` counts the calls of `put_job`."""
+    """A job of a queue. `attempt`: how often a worker has taken it; `number` is unique, and rises with each `put_job`."""
 
     number: int
     queue: str
@@ -87,9 +94,24 @@ class Later(msgspec.Struct, frozen=True, gc=False):
     due_ns: int
     job: Job
 
+    @classmethod
+    def ready_at(cls, position: int, job: Job) -> Later:
+        """A job that has moved to this position of its queue, and that a late worker may still finish.
+
+        A new field would change the signature that replicas compare. A ready job needs no due time, so that field holds the position.
+        """
+        return cls(position, job)
+
+    @property
+    def positions(self) -> tuple[int, int]:
+        """Where in its queue the job may be if it is ready: at its number, or where `ready_at` says."""
+        return self.job.number, self.due_ns
+
 
 class Queues(Service):
     """Named job queues. Jobs of equal priority are taken first in, first out.
+
+    A job that becomes due after its second or a later attempt goes behind the others of its priority.
 
     `late_finish_since`: from this version of the service on, a worker may finish or renew a job whose lease has ended, until another worker
     takes it. Before, it may do so only until the next `take_job` of any queue. A subclass names the version, because the numbers of
@@ -100,20 +122,27 @@ class Queues(Service):
     late_finish_since: ClassVar[int | None] = None
 
     def __init__(self) -> None:
-        self.job_numbers = Cell[int](0)
-        self.jobs_ready = SortedMap[tuple[str, int, int], Job]()  # by queue, priority (the greatest first) and number
+        self.job_numbers = Cell[int](0)  # a job's position is its number, or a later one if it has moved to the end
+        self.jobs_ready = SortedMap[tuple[str, int, int], Job]()  # by queue, priority (the greatest first) and position
         self.jobs_later = Map[int, Later]()  # delayed and leased ones, by number; with late finishes also those that are ready again
         self.jobs_by_time = SortedSet[tuple[int, int]]()  # the same: when they may be taken, and their numbers
 
     @operation
     def put_job(self, queue: str, value: bytes, priority: int = 0, delay_ms: int = 0) -> int:
-        """Put a job into a queue, to be taken after `delay_ms` milliseconds, a year at most. Returns its number."""
+        """Put a job into a queue, to be taken after `delay_ms` milliseconds, a year at most. Returns its number.
+
+        Raises ApplicationError if the job is too large to be taken, by `max_result_bytes`.
+        """
         if abs(priority) > MAX_PRIORITY:
             raise BadTime(f"a priority of {priority}; at most {MAX_PRIORITY:,} is possible, and as much below 0")
-        number = self.job_numbers.value + 1
-        self.job_numbers.value = number
-        self.__offer(Job(number, queue, value, priority), delay_ms)
-        return number
+        job = Job(self.__next_number(), queue, value, priority)
+        if self.__is_too_large(job, _JOB_GROWTH_BYTES):
+            raise ApplicationError(
+                f"a job of {len(value)} bytes could never be taken, since max_result_bytes is {self.__stretto_context__.max_result_bytes};"
+                " store the data elsewhere and put only its key, or raise that limit"
+            )
+        self.__offer(job, delay_ms, job.number)
+        return job.number
 
     @operation
     def take_job(self, queue: str, lease_ms: int) -> Job | int:
@@ -123,18 +152,19 @@ class Queues(Service):
         _check_time(lease_ms)
         self.allow_growth()
         for due_ns, number in self.jobs_by_time.range(stop=(self.now_ns, 0), limit=_MOVED):
-            job = self.__retry(self.__remove(number), 0)
-            if job.attempt and self.late_finish_since is not None and self.version >= self.late_finish_since:
-                self.jobs_later[number] = Later(due_ns, job)
+            self.__make_ready(self.__remove(number), due_ns)
         ready = self.jobs_ready.range((queue, _MIN_BOUND, 0), (queue, _MAX_BOUND, 0), limit=1)
         if not ready:
             due = self.jobs_by_time.range(limit=1)
             return min(_LONGEST_WAIT_MS, max(1, -(-(due[0][0] - self.now_ns) // 1_000_000))) if due else _LONGEST_WAIT_MS
         key, job = ready[0]
         del self.jobs_ready[key]
-        job = Job(job.number, queue, job.value, job.priority, job.attempt + 1)
-        self.__postpone(job, lease_ms)
-        return job
+        taken = Job(job.number, queue, job.value, job.priority, job.attempt + 1)
+        if self.__is_too_large(taken):
+            self.__set_aside(job)
+            return 1
+        self.__postpone(taken, lease_ms)
+        return taken
 
     @operation
     def finish_job(self, number: int, attempt: int) -> bool:
@@ -153,7 +183,7 @@ class Queues(Service):
         if not self.__has(number, attempt):
             return False
         self.allow_growth()
-        self.__retry(self.__remove(number), delay_ms)
+        self.__retry(self.__remove(number), delay_ms, number)
         return True
 
     @query
@@ -165,26 +195,59 @@ class Queues(Service):
     def __stretto_log_line__(topic: str, value: bytes) -> str | None:
         """See `stretto.core.monitored_service`."""
         if topic.endswith(DEAD) and topic.startswith(_TOPIC_PREFIX):
-            with suppress(msgspec.DecodeError):  # only the event of a job that was given up has a number
-                number = msgspec.msgpack.decode(value, type=int)
-                return f"job {number} has failed {MAX_ATTEMPTS} times, and is now in the queue {topic.removeprefix(_TOPIC_PREFIX)!r}"
+            with suppress(msgspec.DecodeError):  # only the event of a job that was given up has a value
+                given_up = msgspec.msgpack.decode(value, type=int | tuple[int, str])
+                number, reason = (given_up, f"has failed {MAX_ATTEMPTS} times") if isinstance(given_up, int) else given_up
+                return f"job {number} {reason}, and is now in the queue {topic.removeprefix(_TOPIC_PREFIX)!r}"
         return None
 
     def __stretto_metrics__(self) -> dict[str, int]:
         """See `stretto.core.monitored_service`."""
         if not hasattr(self, "jobs_ready"):  # a subclass has not called `__init__`
             return {}
-        return {"dead_jobs": _scans.setdefault(self.__stretto_context__, DeadJobScan()).step(self.jobs_ready)}
+        scan = _scans.setdefault(self.__stretto_context__, DeadJobScan())
+        return {"dead_jobs": scan.step(self.jobs_ready, self.jobs_by_time, self.__dead_queue_of)}
+
+    def __dead_queue_of(self, number: int) -> str | None:
+        """The queue of a dead job that is leased or delayed; None for any other. A job in its last regular attempt is not dead yet."""
+        later = self.jobs_later.get(number)
+        if later is None or not later.job.queue.endswith(DEAD) or later.job.attempt == MAX_ATTEMPTS:
+            return None
+        return later.job.queue if (later.due_ns, number) in self.jobs_by_time else None
+
+    def __next_number(self) -> int:
+        number = self.job_numbers.value = self.job_numbers.value + 1
+        return number
+
+    def __is_too_large(self, job: Job, reserve_bytes: int = 0) -> bool:
+        context = self.__stretto_context__
+        return context.cluster_version >= _NO_BLOCKING_VERSION and len(encode_value(job)) + reserve_bytes > context.max_result_bytes
+
+    def __set_aside(self, job: Job) -> None:
+        """A result that is too large undoes its `take_job`, so the job would stay at the head. Delay it in the dead queue instead."""
+        if not job.queue.endswith(DEAD):
+            job = msgspec.structs.replace(job, queue=job.queue + DEAD)
+            with suppress(ValueError):  # as in `__retry`
+                self.publish(topic_of(job.queue), (job.number, "exceeds max_result_bytes"))
+        self.__postpone(job, _TOO_LARGE_DELAY_MS)
+
+    def __make_ready(self, job: Job, due_ns: int) -> None:
+        """Jobs that fail slowly are due again before the others get a turn. So from its second failure on, a job moves to the end."""
+        moves = job.attempt > 1 and self.__stretto_context__.cluster_version >= _NO_BLOCKING_VERSION
+        position = self.__next_number() if moves else job.number
+        job = self.__retry(job, 0, position)
+        if job.attempt and self.late_finish_since is not None and self.version >= self.late_finish_since:
+            self.jobs_later[job.number] = Later.ready_at(position, job) if moves else Later(due_ns, job)
 
     def __has(self, number: int, attempt: int) -> bool:
         later = self.jobs_later.get(number)
         return later is not None and later.job.attempt == attempt
 
-    def __offer(self, job: Job, delay_ms: int) -> None:
+    def __offer(self, job: Job, delay_ms: int, position: int) -> None:
         if delay_ms:
             self.__postpone(job, delay_ms)
         else:
-            self.jobs_ready[job.queue, -job.priority, job.number] = job
+            self.jobs_ready[job.queue, -job.priority, position] = job
             # `__retry` renames the queue even when the last attempt renews its lease. Only here is the job given up.
             self.publish(topic_of(job.queue), job.number if job.attempt == MAX_ATTEMPTS else None)
 
@@ -200,14 +263,17 @@ class Queues(Service):
     def __remove(self, number: int) -> Job:
         later = self.jobs_later.pop(number)
         self.jobs_by_time.discard((later.due_ns, number))
-        self.jobs_ready.pop((later.job.queue, -later.job.priority, number), None)
+        for position in later.positions:
+            key = later.job.queue, -later.job.priority, position
+            if key in self.jobs_ready and self.jobs_ready[key].number == number:
+                del self.jobs_ready[key]
         return later.job
 
-    def __retry(self, job: Job, delay_ms: int) -> Job:
+    def __retry(self, job: Job, delay_ms: int, position: int) -> Job:
         if job.attempt >= MAX_ATTEMPTS and not job.queue.endswith(DEAD):
             job = msgspec.structs.replace(job, queue=job.queue + DEAD)
         with suppress(ValueError):  # the queue's name is too long for an event, which must not stop the other queues
-            self.__offer(job, delay_ms)
+            self.__offer(job, delay_ms, position)
         return job
 
 
