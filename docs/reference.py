@@ -17,6 +17,7 @@ from stretto.cli.main import stretto
 from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast, Timeouts, TimerSettings
 from stretto.core.config_http import Http
 from stretto.core.config_rules import RELATIONS
+from stretto.lab.support.degradations import DEGRADATIONS
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.gateway import handlers  # noqa: F401 (it fills the command table)
 from stretto.redis.gateway.command_table import OWN
@@ -121,4 +122,15 @@ def redis() -> str:
     return table(("group", "commands"), ((group, " ".join(sorted(groups[group]))) for group in sorted(groups)))
 
 
-PARTS: dict[str, Callable[[], str]] = {part.__name__: part for part in (settings, relations, exchanges, metrics, warnings, commands, redis)}
+def degradations() -> str:
+    """The lasting conditions of `--degrade`."""
+    rows = (
+        (f"`{name}`", what, "`torture`" if not_simulated else "simulations" if not_real else "")
+        for name, (what, not_simulated, not_real) in DEGRADATIONS.items()
+    )
+    return table(("degradation", "effect", "only in"), rows)
+
+
+PARTS: dict[str, Callable[[], str]] = {
+    part.__name__: part for part in (settings, relations, exchanges, metrics, warnings, commands, redis, degradations)
+}

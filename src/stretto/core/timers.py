@@ -11,6 +11,8 @@ whether a call has an effect. It has none unless the timer still has the due tim
     ["timer NAME.held", is_held]            hold or resume the container; while it is held, the calls above have no effect
 
 Each returns whether it had an effect. The last two delay timers, so only admins may make these calls. Logs store them: they never change.
+
+So no protocol has a rule for timers, at the price of some milliseconds of lateness. The calls name no method, so methods can be renamed.
 """
 
 from __future__ import annotations

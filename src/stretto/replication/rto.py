@@ -2,6 +2,9 @@
 `Backoff` doubles a fixed one.
 
 Sources: Jacobson and Karels, "Congestion Avoidance and Control", 1988; RFC 6298.
+
+Clients and state transfers learn their timeouts. A fixed one is too long for a lost message, and too short under overload, where
+retransmissions only lengthen the queue.
 """
 
 from __future__ import annotations

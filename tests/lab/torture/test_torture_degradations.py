@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from stretto.lab.support.degradations import DEGRADATIONS, possible_degradations
+from stretto.lab.support.degradations import possible_degradations
 from stretto.lab.torture.degradations import MAKE
 from stretto.lab.torture.load import Service
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
@@ -19,13 +19,6 @@ from stretto.lab.torture.schedule import DEGRADATION_KINDS
 
 def test_every_torture_degradation_is_implemented() -> None:
     assert tuple(DEGRADATION_KINDS) == tuple(MAKE) == possible_degradations(simulated=False)
-
-
-def test_the_document_has_the_same_table() -> None:
-    document = (Path(__file__).parents[3] / "docs" / "lab" / "checking.md").read_text(encoding="utf-8")
-    for name, (what, not_simulated, not_real) in DEGRADATIONS.items():
-        only_in = "`torture` " if not_simulated else "simulations " if not_real else ""
-        assert f"| `{name}` | {what} | {only_in}|" in document
 
 
 def test_watch_measures_the_longest_gap_between_replies(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,10 @@
 A cause is either an event, such as a retransmission, or a condition that `check` finds. Both end in
 `on_needed`. The slow path lasts until it has not been needed for a quiet interval, which grows each
 time that it is needed again soon after its end.
+
+For logs that differ, the share of repaired requests decides. Switching after every difference would cost tens of milliseconds, where a log
+repair costs a round trip. A limit on differences per second does not work, since the right one varies tenfold with callers, replicas and
+machines. Timing each repair fails on long links, where under steady load none ends.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ its calls cost only from round trips, and those can mislead it:
   the one for all calls of a request.
 - A method may have become slow since it was measured, as when the state has grown. So a limit expires
   unless requests confirm it.
+
+A limit starts at four calls, and rises while a round trip takes less than a tenth of the calls' timeout. Without confirmation it expires
+after 10 to 20 s, so a burst of calls after a pause takes a few more round trips. Arguments are not considered.
 """
 
 from __future__ import annotations

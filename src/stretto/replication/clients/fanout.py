@@ -7,6 +7,9 @@ repeats the multicast probe until a majority replies.
 
 A probe is a `GetTime`, which the replicas of every protocol reply without queueing it. The reply
 echoes its timestamp.
+
+Trying multicast with a call instead would make that call slow. The client's metric `unicast_fallback` shows the result of the probes. The
+sequencer of `nopaxos` has no fallback.
 """
 
 from __future__ import annotations

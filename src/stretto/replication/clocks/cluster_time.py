@@ -25,6 +25,9 @@ members change only when enough of those that stay have the time fresh.
 If a new cluster's clocks are before 14 September 2020, its time can jump when they are corrected.
 
 All times here are offsets from this machine's boot clock.
+
+Leases need a time that never jumps, and expiry dates need one near the wall clocks. If each replica steered by itself and took the highest
+time that it received, their corrections would add up.
 """
 
 from __future__ import annotations

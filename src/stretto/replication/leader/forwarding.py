@@ -6,6 +6,9 @@
 
 A leader whose log grows only in this way is unreachable from clients. It lets the forwarding
 follower lead.
+
+Clients retransmit when the leader is overloaded, and immediate forwarding would multiply that load. Suspecting a leader that lacks requests
+would turn every lost message into a view change.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ replica also reports its committed position and hash, and its data must match th
 Replies from another cluster do not count, and those of empty replicas only after a wait.
 Checkpoints do not name their cluster ID, so a replica that served with data from before a restore
 would give it to the others.
+
+A counter or secret that is stored elsewhere would fail when everything is restored together. What peers know needs no extra storage.
 """
 
 from __future__ import annotations

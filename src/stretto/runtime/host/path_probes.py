@@ -11,6 +11,8 @@ A path may carry less than the interfaces at its ends, without reporting an erro
 the member answers each with as many bytes. If only smaller ones come back, several times in a row, the largest of those is the limit.
 
 Members also send probes to their multicast group. If those do not arrive, the requests of clients do not either.
+
+IP fragments are no remedy, since they are often dropped too. Retransmitting by TCP would not help if it is the reply that is too large.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ thread does not run: regular expressions, for example, check for signals now and
 
 A query that takes longer than a second is interrupted in the same way, automatically. The client then resends it as an operation, which has
 a session and number by which it can be skipped.
+
+All replicas execute a long operation at the same time. Without these heartbeats, they would suspect the leader, roll the operation back,
+and run it again for ever. Longer timeouts would delay every real failover.
 """
 
 from __future__ import annotations

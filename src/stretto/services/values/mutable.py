@@ -1,4 +1,8 @@
-"""Stores a mutable value as canonical bytes, and checks that decoding them gives the value back."""
+"""Stores a mutable value as canonical bytes, and checks that decoding them gives the value back.
+
+The stored bytes never change in place, so undo data and checkpoints can share them. Proxies that track each change would not behave like
+the user's own classes. The price is that the cost of a call grows with the size of these values.
+"""
 
 from __future__ import annotations
 
