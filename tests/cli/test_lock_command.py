@@ -1,8 +1,12 @@
 """`stretto lock`."""
 
+import os
+import shutil
 import signal
 import subprocess
+import sys
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -65,6 +69,61 @@ def test_signal_reaches_the_command_and_the_lock_is_released(locked, number):
     assert ended(locked("true", "--timeout", "0"))[0] == 0
 
 
+@pytest.mark.parametrize("name", ["HUP", "INT", "QUIT", "TERM", "USR1"])
+def test_signal_spares_the_workers_of_a_daemon(locked, name):
+    daemon = (
+        f"import signal, subprocess; signal.signal(signal.SIG{name}, lambda *_: print(1, flush=True)); exit(subprocess.call(['cat']) != 0)"
+    )
+    process = locked(f'exec {sys.executable} -c "{daemon}"')
+    print(file=process.stdin, flush=True)
+    process.stdout.readline()
+    process.send_signal(signal.Signals[f"SIG{name}"])
+    assert process.stdout.readline() == "1\n"
+    assert ended(process, "task") == (0, "task", "")
+
+
+@pytest.mark.parametrize(("trap", "status"), [("", 143), ("trap 'exit 3' TERM;", 3)])
+def test_children_get_the_signal_that_has_ended_their_shell(locked, trap, status):
+    process = locked(f"{trap} (trap 'echo cleaned; exit' TERM; echo; while :; do sleep 0.05; done) & wait")
+    process.stdout.readline()
+    process.terminate()
+    assert ended(process)[:2] == (status, "cleaned\n")
+
+
+def test_orphans_are_adopted_and_reaped(locked):
+    process = locked("(sleep 300 & echo $!); echo; read line")
+    orphan = int(process.stdout.readline())
+    process.stdout.readline()
+    status = Path(f"/proc/{orphan}/status")
+    assert f"PPid:\t{process.pid}\n" in status.read_text()
+    os.kill(orphan, signal.SIGKILL)
+    wait_for(lambda: not status.exists(), "the orphan is reaped")
+    assert ended(process, "\n")[0] == 0
+
+
+def catches(pid, number):
+    caught = Path(f"/proc/{pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+    return int(caught, 16) >> (number - 1) & 1
+
+
+def test_standby_survives_a_reload_and_takes_over(locked):
+    holder = locked("echo; read line")
+    holder.stdout.readline()
+    standby = locked("echo ran; kill -HUP $$")
+    wait_for(lambda: catches(standby.pid, signal.SIGUSR2), "the standby has its handlers")
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        standby.send_signal(number)
+    ended(holder, "\n")
+    assert ended(standby) == (128 + signal.SIGHUP, "ran\n", "")
+
+
+def test_command_inherits_the_ignored_hangup_of_nohup(locked):
+    previous = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    process = locked("kill -HUP $$; echo survived")
+    signal.signal(signal.SIGHUP, previous)
+    assert ended(process) == (0, "survived\n", "")
+
+
 def test_children_that_outlive_the_command_are_killed(locked, monkeypatch):
     monkeypatch.setattr("stretto.cli.locked_command._LINGER_S", 0.1)
     assert ended(locked("sleep 300 &")) == (0, "", "")
@@ -118,6 +177,52 @@ def test_command_reads_the_terminal_under_job_control(home):
         terminal.type("fg\ntwo\n", until="got-two")
         terminal.type("\x03", until="ready>")
         assert "status 130" in terminal.type("echo status $?\n", until="ready>")
+
+
+def run_script(terminal, folder, script, until):
+    (folder / "script").write_text(script)
+    return terminal.type(f"bash {folder}/script\n", until=until)
+
+
+@pytest.mark.parametrize("prompt", ["", "read answer;"], ids=["without the terminal", "with the terminal"])
+def test_ctrl_c_stops_the_calling_script_and_releases_the_lock(home, tmp_path, prompt):
+    script = f"stretto lock keys --ttl 100 -- sh -c 'echo asking; {prompt} echo running; sleep 300; true'; echo next step"
+    with shell_in(home) as terminal:
+        run_script(terminal, tmp_path, script, until="asking")
+        terminal.type("yes\n" if prompt else "", until="running")
+        assert "next step" not in terminal.type("\x03", until="ready>")
+        assert "status 130 0" in terminal.type("s=$?; stretto lock keys --timeout 0 -- true; echo status $s $?\n", until="ready>")
+
+
+def test_ctrl_c_during_the_wait_stops_the_calling_script(home, tmp_path, locked, request):
+    locked("echo; read line").stdout.readline()
+    script = f"sh -c 'echo $$ is waiting; exec stretto lock {request.node.name} -- true'; echo next step"
+    with shell_in(home) as terminal:
+        pid = int(run_script(terminal, tmp_path, script, until="is waiting").split()[-1])
+        wait_for(lambda: len(os.listdir(f"/proc/{pid}/task")) > 1, "it has connected")
+        assert "next step" not in terminal.type("\x03", until="ready>")
+        assert "status 130" in terminal.type("echo status $?\n", until="ready>")
+
+
+def test_only_ctrl_c_that_ends_the_command_changes_the_exit_status(home, tmp_path):
+    """The caller prints the status that `subprocess` reports, where a death by SIGINT is -2."""
+    caller = (
+        f"{sys.executable} -c 'import os, signal, sys; signal.signal(2, lambda *_: 0); print(os.spawnvp(0, \"stretto\", sys.argv[1:]))'"
+    )
+    commands = ["kill -INT $PPID; exec sleep 300", 'trap "exit 5" INT; echo running; while :; do sleep 0.05; done']
+    script = "".join(f"echo status $({caller} stretto lock handled -- sh -c 'exec >&2; {command}')\n" for command in commands)
+    with shell_in(home) as terminal:
+        assert "status 130" in run_script(terminal, tmp_path, f"trap : INT\n{script}", until="running")
+        assert "status 5" in terminal.type("\x03", until="ready>")
+
+
+@pytest.mark.parametrize("wrapper", ["timeout 300", "timeout --foreground 300", "runuser -u root --"])
+def test_prompt_behind_a_wrapper_gets_the_terminal_even_in_a_pipeline(home, tmp_path, wrapper):
+    if wrapper.startswith("runuser") and (os.geteuid() or not shutil.which("runuser")):
+        pytest.skip("needs root and runuser")
+    with shell_in(home) as terminal:
+        run_script(terminal, tmp_path, f"stretto lock prompt -- {wrapper} sh -c 'echo sure; read a; echo got-$a' | cat", until="sure")
+        assert "got-yes" in terminal.type("yes\n", until="ready>")
 
 
 COMPETITOR = """

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import sys
+from contextlib import closing
 from math import isnan
 from typing import TYPE_CHECKING
 
@@ -13,12 +15,14 @@ import click
 from stretto.cli.asking import open_cluster
 from stretto.cli.literals import encodable
 from stretto.cli.options import source_or_gateway_option
-from stretto.cli.output import echo
+from stretto.cli.output import INTERRUPTED, echo
+from stretto.cli.signal_probe import SignalProbe
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ApplicationError, ConfigurationError, NotActive
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
 if TYPE_CHECKING:
+    from stretto.cli.locked_command import Outcome
     from stretto.client.cluster import Cluster
 
 LOCK_TAKEN, LOCK_LOST = 75, 69
@@ -65,27 +69,41 @@ def command(source: ConfigSource | str, name: str, arguments: tuple[str, ...], t
     seconds after COMMAND has exited.
 
     The exit status is that of COMMAND, or 128 + N if signal N has ended it. It is 75 if the lock stayed taken, 69 if it was lost, 126 if
-    COMMAND cannot be executed, and 127 if it is not found.
+    COMMAND cannot be executed, and 127 if it is not found. If Ctrl-C ends COMMAND or the wait, this process dies of SIGINT, so that a
+    calling script stops too.
 
         stretto lock --timeout 0 report -- python report.py
     """
-    from stretto.batteries.locks import LockLost, NotLocked, hold
-    from stretto.cli.locked_command import run_locked
-
     if not name or name != encodable(name):
         raise click.UsageError(f"NAME must be text in UTF-8 that is not empty, not {name!r}")
     if isnan(ttl) or isnan(timeout or 0):
         raise click.UsageError("--ttl and --timeout take a number of seconds, not nan")
+    with closing(SignalProbe()) as job:
+        try:
+            status, saw_ctrl_c = _run(source, name, arguments, timeout, ttl, job)
+        except KeyboardInterrupt:
+            status, saw_ctrl_c = INTERRUPTED, job.take(signal.SIGINT) is not None
+    if status == INTERRUPTED and saw_ctrl_c:  # after an exit, even with 130, bash would go on with its script
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)
+    return status
+
+
+def _run(source: ConfigSource | str, name: str, arguments: tuple[str, ...], timeout: float | None, ttl: float, job: SignalProbe) -> Outcome:
+    from stretto.batteries.locks import LockLost, NotLocked, hold
+    from stretto.cli.locked_command import Outcome, run_locked, standing_by
+
+    holder = f"pid {os.getpid()} at {socket.gethostname()}"
     try:
-        with _connect(source) as cluster, hold(cluster, name, ttl, timeout, value=f"pid {os.getpid()} at {socket.gethostname()}") as lock:
-            return run_locked(arguments, lock, reliable_s(ttl))
+        with standing_by(), _connect(source) as cluster, hold(cluster, name, ttl, timeout, value=holder) as lock:
+            return run_locked(arguments, lock, reliable_s(ttl), job)
     except NotLocked:
         if timeout or sys.stderr.isatty():  # cron would mail the line from every machine but one
             echo(f"stretto: the lock {name!r} is taken, so the command has not run", err=True)
-        return LOCK_TAKEN
+        return Outcome(LOCK_TAKEN)
     except LockLost as error:
         echo(f"stretto: {error}", err=True)
-        return LOCK_LOST
+        return Outcome(LOCK_LOST)
     except ApplicationError as error:
         if type(error) in (ApplicationError, NotActive):  # the replicas do not know the method
             raise ConfigurationError(_NO_LOCKS) from None
