@@ -44,3 +44,45 @@ def test_log_has_each_line_once_after_an_early_and_a_late_set_up(tmp_path, set_u
 def test_file_handler_of_a_service_keeps_its_lines(tmp_path):
     events = events_with("logging.basicConfig(filename='shop.log', format='%(message)s')", tmp_path)
     assert (tmp_path / "shop.log").read_text().split() == events == ["early", "late", "sold"]
+
+
+MASKING = """
+class Masking(logging.Formatter):
+    def format(self, record):
+        return super().format(record).replace("sold", "****")
+
+def mask(record):
+    record.msg = "****"
+    return True
+
+console = logging.StreamHandler()
+"""
+FAILING = "if logging.root.handlers: theirs.addHandler(console); theirs.error('sold', exc_info=ValueError('sold'))"
+
+
+@pytest.mark.parametrize("logger", ["theirs", "logging.root"])
+@pytest.mark.parametrize(
+    ("set_up", "expected"),
+    [
+        ("console.setFormatter(Masking())", ["****"]),
+        ("console.setFormatter(logging.Formatter('%(name)s has %(message)s'))", ["shop has sold"]),
+        ("console.addFilter(mask)", ["****"]),
+        ("console.addFilter(lambda record: False)", []),
+    ],
+)
+def test_console_handler_of_a_service_decides_what_its_lines_say(tmp_path, logger, set_up, expected):
+    """The handler is added last, so that the log's own handler sees the record first."""
+    late_set_up = f"{MASKING}{set_up}\nif logging.root.handlers: {logger}.addHandler(console)"
+    assert events_with(late_set_up, tmp_path) == ["early", "late", *expected]
+
+
+def test_traceback_passes_only_through_the_formatter(tmp_path):
+    events_with(f"{MASKING}console.setFormatter(Masking())\n{FAILING}", tmp_path)
+    log = (tmp_path / "server.log").read_text()
+    assert ("ValueError: ****" in log, "sold" in log) == (True, False)
+
+
+def test_failing_formatter_reveals_nothing(tmp_path):
+    events_with(f"{MASKING}console.format = lambda record: int(record.msg)\n{FAILING}", tmp_path)
+    log = (tmp_path / "server.log").read_text()
+    assert ("could not be formatted: ValueError" in log, "sold" in log) == (True, False)

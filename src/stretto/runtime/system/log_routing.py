@@ -5,7 +5,10 @@ root's handlers. `basicConfig` adds a handler that repeats each line, and blocks
 once is not enough: it may happen again in any `__init__` or late import, and `logging` has no hook for a change of its configuration.
 
 So three of its methods are wrapped. While a log is open, Stretto's records reach it directly, and a `StreamHandler` of standard output
-or error passes its records to it. All other handlers stay the user's.
+or error passes it the lines that it would write. All other handlers stay the user's.
+
+Such a handler's level, filters and formatter may keep secrets out of the log. So the log takes a service's record as it is only if the
+record's logger has no such handler.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import logging
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import copy
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -27,6 +31,26 @@ class _Route(NamedTuple):
 _routes: list[_Route] = []
 """The open logs; a server has one."""
 
+_DEFAULT_FORMATTERS = (logging.Formatter(), logging.Formatter(logging.BASIC_FORMAT))
+"""Their lines have nothing that the log's own format lacks."""
+
+
+class _Fallback(logging.Handler):
+    """The root's handler, for the records of loggers without a console handler."""
+
+    def __init__(self, log: logging.Handler) -> None:
+        super().__init__()
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        logger: logging.Logger | None = logging.getLogger(record.name)
+        while logger is not None:
+            if any(map(_is_console, logger.handlers)):
+                return
+            logger = logger.parent
+        if _is_first_arrival(record):
+            self._log.handle(record)
+
 
 @contextmanager
 def routing_to(log: logging.Handler) -> Iterator[None]:
@@ -34,14 +58,13 @@ def routing_to(log: logging.Handler) -> Iterator[None]:
     _wrap_logging()
     root = logging.getLogger()
     route = _Route(log, logging.INFO if root.level <= logging.INFO else logging.WARNING)
-    log.addFilter(_is_first_arrival)
-    root.addHandler(log)
+    root.addHandler(fallback := _Fallback(log))
     _routes.append(route)
     try:
         yield
     finally:
         _routes.remove(route)
-        root.removeHandler(log)
+        root.removeHandler(fallback)
 
 
 def _is_first_arrival(record: logging.LogRecord) -> bool:
@@ -49,6 +72,24 @@ def _is_first_arrival(record: logging.LogRecord) -> bool:
     is_first = not hasattr(record, "_stretto_logged")
     record._stretto_logged = True
     return is_first
+
+
+def _is_console(handler: logging.Handler) -> bool:
+    streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    return isinstance(handler, logging.StreamHandler) and handler.stream is not None and handler.stream in streams
+
+
+def _formatted(record: logging.LogRecord, handler: logging.Handler) -> logging.LogRecord:
+    """A record that has nothing but the handler's line, unless that line is in a default format."""
+    try:
+        line = handler.format(record)
+        if any(line == formatter.format(record) for formatter in _DEFAULT_FORMATTERS):
+            return record
+    except Exception as error:  # its text may quote the record
+        line = f"a log record could not be formatted: {type(error).__name__} for {record.pathname}:{record.lineno}"
+    formatted = copy(record)
+    vars(formatted).update(msg=line, args=None, exc_info=None, exc_text=None, stack_info=None, details={})
+    return formatted
 
 
 def _route_of(logger: logging.Logger) -> _Route | None:
@@ -69,16 +110,17 @@ def _wrap_logging() -> None:
 
     def handle(self: logging.Logger, record: logging.LogRecord) -> None:
         if route := _route_of(self):
+            record._stretto_logged = True
             route.log.handle(record)
             self.callHandlers(record)
         else:
             plain_handle(self, record)
 
     def emit(self: logging.StreamHandler[Any], record: logging.LogRecord) -> None:
-        if (route := _open_route()) and self.stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
-            route.log.handle(record)
-        else:
+        if (route := _open_route()) is None or not _is_console(self):
             plain_emit(self, record)
+        elif _is_first_arrival(record):
+            route.log.handle(_formatted(record, self))
 
     logging.Logger.isEnabledFor = is_enabled  # type: ignore[method-assign]
     logging.Logger.handle = handle  # type: ignore[method-assign]
