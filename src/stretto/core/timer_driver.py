@@ -53,7 +53,7 @@ class TimerReplica(Protocol):
         """See `stretto.core.timers.schedule_of`."""
 
     def leader_time_ns(self) -> int | None:
-        """The cluster time; None unless this replica leads, and accepts requests."""
+        """The cluster time; None unless this replica leads and accepts requests, and no other replica is shutting down."""
 
     def last_skip(self) -> tuple[int, int] | None:
         """The session and number of the last request that an operator has given up."""

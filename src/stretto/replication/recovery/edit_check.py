@@ -13,6 +13,9 @@ from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import EventHistory, Outcome
 
+MAX_LEAVING_NS = 2_000_000_000
+"""For how long a peer that has announced its shutdown may still serve, unless its exit is noticed; see `stretto.runtime.server.drain`."""
+
 
 class EditCheck(Part):
     """The part that stores the code's fingerprint with the log; see `stretto.core.user_code.EditRisks`."""
@@ -23,6 +26,7 @@ class EditCheck(Part):
         self.fingerprint = "" if self._code is None else self._code.fingerprint
         self.was_stopped_cleanly = False
         self.peer_leaving_ns: int | None = None
+        self._leaving_until_ns: dict[Address, int] = {}
         self._has_begun = False
         self._stored = ""  # the last fingerprint that this start found on the disk; release 0.3 stores none
         self._platform = "" if self._code is None else self._code.platform
@@ -75,3 +79,10 @@ class EditCheck(Part):
     def on_ended(self, member: Address) -> None:
         if member < self.group.n and self.group.exited.get(member, 0) > self.port.now_ns:  # it still serves
             self.peer_leaving_ns = self.port.now_ns
+            self._leaving_until_ns[member] = self.port.now_ns + MAX_LEAVING_NS
+        else:
+            self._leaving_until_ns.pop(member, None)
+
+    def is_peer_leaving(self) -> bool:
+        """Whether another replica is shutting down. It would stop with the latest calls uncommitted, and edited code would replay them."""
+        return any(self.port.now_ns < until_ns for until_ns in self._leaving_until_ns.values())
