@@ -227,3 +227,19 @@ def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(pro
     project.run("backup rescue new.data/before-edit saved")
     project.edit(WITH_FEE)
     assert re.findall(r'"total":(\d+)', project.run("backup dump saved")) == ["100", "105"]
+
+
+def test_an_observer_that_misses_an_added_field_is_reported_and_exits(project, start_stretto):
+    project.start(SINGLE)
+    address, observer = start_observer(project, start_stretto)
+    wait_for(lambda: forks.outcome(["backup", "make", "--from", address, "saved"], project.directory)[0] == 0, "the observer serves")
+    project.run("cluster down")
+    project.edit(f"{BOOKINGS}# a comment")
+    project.run("cluster up")
+    wait_for(lambda: "observer 0 runs other code" in project.run("status"), "the replica knows of the observer")
+
+    project.run("cluster down")
+    project.edit(BOOKINGS.replace('"none"', '"none"\n    paid: int = 0'))
+    project.run("cluster up")
+    assert "other stored types" in observer.communicate(timeout=60)[1]
+    assert observer.returncode == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import cast
 
@@ -14,10 +15,11 @@ from kinds import all_if_thorough
 from publishing_services import Shop
 from stretto import Service, operation
 from stretto.catalog import protocol
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import Limits
 from stretto.core.errors import ResultTooLarge
 from stretto.core.roles import Role, address_for
-from stretto.core.state_machine import QueryableMachine
+from stretto.core.state_machine import QueryableMachine, encode
 from stretto.replication.messages import (
     CONFIGURATION,
     CheckpointChunk,
@@ -36,7 +38,8 @@ from stretto.replication.reconfig.observer import Observer
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine, newest
 from stretto.testing.port import RecordingPort
-from stretto.testing.stage import InFlight, Stage, StagePort
+from stretto.testing.stage import BOOTSTRAP, InFlight, Stage, StagePort
+from support.edited_records import source_of, with_field
 from support.reconfiguration_walks import CODEC, PLANS, WALKS, Sum, Walk
 from support.recreated_clusters import recreate_cluster
 
@@ -177,9 +180,9 @@ Multiplied.__name__ = "Announced"
 class Observed:
     """Three members in order, and an observer of them. `code`: what a member has when it starts."""
 
-    def __init__(self, limits: Limits = Limits(), code: type[Service] = Sum) -> None:  # noqa: B008 (it is frozen)
+    def __init__(self, limits: Limits = Limits(), code: type[Service] = Sum, durable: bool = False) -> None:  # noqa: B008 (it is frozen)
         self.code = code
-        self.stage = stage = Stage(protocol("adaptive"), 3, lambda: ServiceMachine(self.code), limits=limits)
+        self.stage = stage = Stage(protocol("adaptive"), 3, lambda: ServiceMachine(self.code), limits=limits, durable=durable)
         self.calling = stage.client()
         self.observe(code)
 
@@ -325,6 +328,66 @@ def test_an_observer_with_other_code_stops() -> None:
     observed.observe(Shop)
     observed.stage.run(500 * MS)
     assert "run the same code as the members" in str(observed.port.stopped)
+
+
+class Doubling(Sum):
+    @operation
+    def add(self) -> int:
+        super().add()
+        return super().add()
+
+
+Doubling.__name__ = "Sum"
+
+
+def test_an_observer_with_other_outcomes_serves_no_read_and_stops():
+    observed = Observed()
+    observed.observe(Doubling)
+    observed.stage.run(500 * MS)
+    assert observed.read(0) == 0
+    observed.stage.call(observed.calling, CODEC.encode("add", ()))
+    while observed.observer.state.machine.query(READ) == encode(0):
+        observed.stage.run(MS, lambda flight: not (observed.observer.is_contradicted and flight.destination == FOLLOWER))
+    assert observed.read(10_000 * MS, within_ms=0) is None
+    assert not observed.observer.metrics()["in_service"]
+    observed.stage.run(3_000 * MS)
+    assert "have other outcomes at this observer than at replicas" in observed.port.stopped
+    assert observed.own.take_sent() == []
+
+
+def test_an_observer_goes_on_if_only_its_source_has_other_outcomes():
+    observed = Observed()
+    observed.add(1)
+    state, source = observed.observer.state, observed.observer._source
+    observed.observer.on_message(
+        source, Entries(state.log.last + 1, [], observed.cluster_id, outcome=state.outcome_at(state.committed) ^ 1)
+    )
+    assert observed.observer.is_contradicted
+    assert observed.read(0) == 1
+    assert (observed.port.stopped, observed.observer.metrics()["in_service"]) == (None, True)
+
+
+@pytest.mark.parametrize("edited", ["members", "observer", "both"])
+def test_an_observer_stops_unless_it_has_the_stored_types_of_the_members(sources, monkeypatch, edited):
+    monkeypatch.setattr("stretto.testing.stage.BOOTSTRAP", replace(BOOTSTRAP, cluster_version=CLUSTER_VERSION))
+    plain, noted = (sources.load(source) for source in (source_of("struct"), with_field(source_of("struct"), 'note: str = ""')))
+    observed = Observed(code=plain, durable=True)
+    stage = observed.stage
+    stage.run(500 * MS)
+    assert observed.observer.metrics()["in_service"]
+    if edited != "observer":
+        observed.code = noted
+        for index in range(3):
+            stage.crash(index)
+        for index in range(3):
+            stage.restart(index)
+    if edited != "members":
+        observed.observe(noted)
+    stage.run(3_000 * MS)
+    if edited == "both":
+        assert (observed.port.stopped, observed.observer.metrics()["in_service"]) == (None, True)
+    else:
+        assert "other stored types" in observed.port.stopped
 
 
 def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():

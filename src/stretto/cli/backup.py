@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.asking import load_present
-from stretto.cli.backup_source import choose_source
+from stretto.cli.backup_source import choose_source, confirm_observer
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
@@ -69,6 +69,7 @@ def _copy_cluster(source: ConfigSource, observer: HostPort | None, file: Path) -
 
     config, replica, target, cluster_id = choose_source(source, observer)
     asked = config if observer is None else config.observed_at(observer)
+    began_s = time.monotonic()
     with (
         BackupWriter(file, header_for(config, cluster_id, target)) as writer,
         progress_line(start="copying") as progress,
@@ -78,6 +79,8 @@ def _copy_cluster(source: ConfigSource, observer: HostPort | None, file: Path) -
         except ClusterUnavailable:  # replies with a new cluster ID are ignored, so it looks like silence
             _require_cluster_id(asked, replica, cluster_id)
             raise
+        if observer is not None:
+            confirm_observer(asked, began_s)
         writer.finish()
     return writer.size, writer.header.position
 

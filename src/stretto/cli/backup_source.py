@@ -78,6 +78,21 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
     raise ClusterUnavailable(problem)
 
 
+def confirm_observer(observed: ClusterConfig, began_s: float) -> None:
+    """Wait until the members have confirmed the outcomes of an observer that was copied from `began_s` on. Raises StrettoError."""
+    from stretto.runtime.admin.metrics import status_or_silent
+
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    while (now_s := time.monotonic()) < deadline:
+        status = status_or_silent(observed, 0)
+        if status.has_replied and status.uptime_s < now_s - began_s:  # the process that was copied has exited
+            break
+        if status.in_service:
+            return
+        time.sleep(_PAUSE_SECONDS)
+    raise ClusterUnavailable("the observer's data may differ from the members', so nothing was written; see its log, or leave out --from")
+
+
 def _last_position(status: MemberStatus) -> int:
     """An upper bound for the end of a replica's log. A busy one may have rolled back acknowledged entries, and be about to redo them."""
     return max(status.last_position, status.rolled_back_from if status.busy else 0)

@@ -191,6 +191,14 @@ def test_an_observer_with_other_keys_is_named():
     assert not list(observer_warnings(CONFIG, members(None, None, None), observers))
 
 
+def test_an_observer_is_reported_if_no_replica_has_its_code():
+    (observer,) = members({"fingerprint": "b"})
+    observers = [{**observer, "index": 0, "address": "127.0.0.1:9000"}]
+    [line] = observer_warnings(CONFIG, members({"fingerprint": "a"}, {"fingerprint": "a"}, None), observers)
+    assert line.startswith("observer 0 runs other code (b) than the replicas (a)")
+    assert not list(observer_warnings(CONFIG, members({"fingerprint": "a"}, {"fingerprint": "b"}, None), observers))
+
+
 def test_reply_from_the_wrong_replica_is_reported(monkeypatch):
     """An outdated record of replica 0's name leads to replica 1."""
     monkeypatch.setattr("stretto.runtime.admin.status.fetch_metrics", lambda config, index, timeout_s: {"epoch": 0, "address": index or 1})

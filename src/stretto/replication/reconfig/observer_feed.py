@@ -41,7 +41,8 @@ class Following(Part):
         elif message.life != self.group.cluster_id or (log.start <= position <= committed and log.hash_at(position) != message.hash):
             self.port.send(source, Origin(position, self.group.cluster_id, message.hash))
         elif position < committed:
-            self.transfer.on_fetch(source, Fetch(position + 1, committed, fingerprint=message.fingerprint, platform=message.platform))
+            request = Fetch(position + 1, committed, fingerprint=message.fingerprint, platform=message.platform)
+            self.transfer.on_fetch(source, request, with_outcome=True)
         else:
             if len(self.followers) >= _MAX_FOLLOWERS:
                 del self.followers[next(iter(self.followers))]  # the oldest observer; it will ask again
