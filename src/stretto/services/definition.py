@@ -134,15 +134,33 @@ class Service:
     client.
 
     `version` is the version of this code, counted from 1. Changing an operation while it is being called needs a new version, with the
-    unchanged old class as `previous`. Replicas run that class until all of them have the new one. A `previous` that is no service class of
-    a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
-    which is the active version inside an operation.
+    unchanged old class as `previous`. Replicas run that class until all of them have the new one. The *active* version is part of the
+    replicated state. These rules hold:
+
+    - A new cluster starts with the newest version, after running `upgrade` on the initial state. If a replica is unreachable before a new
+      or restored cluster's first call, the others activate their newest version without it after two seconds.
+    - If `upgrade` raises, the old version stays active. `stretto upgrade` tries again.
+    - A replica whose methods, containers or class name differ within a version stops once f+1 others contradict it.
+    - A subclass, even of a `combine`, needs its own `previous`, and counts on from the version of its base.
+
+    A `previous` that is no service class of a lower version is an ordinary member. A class without a previous class implements all its
+    earlier versions itself, as the Redis store does. It cannot change parameters, fields or enum members. It has these means:
+
+    - A method with `@operation(since=2)`, or a container such as `Map[K, V](since=2)`, exists from version 2 on. An earlier call raises
+      `NotActive`. A method keeps its `since` in all later versions.
+    - `until=3` names the first version without the method or container. Delete it once `stretto status` shows that version on every
+      replica without a warning.
+    - `self.version` is the active version in methods, but not in `__init__`. Guard all changed behaviour with it, including errors that are
+      newly listed in `errors`.
+    - `upgrade(self, old: int)` runs once for each activation, even if versions are skipped, with the containers of both versions. In a
+      `combine`, it runs for the change of any part, so test `old`. If the upgrade to version 2 fails, fix it in version 3, and begin with
+      `if self.version == 2: raise ValueError`, so that a replay fails again.
 
     With `ordered_dicts = True`, dicts keep their order in arguments, results, stored values and events. Otherwise they are sorted by key. A
     running service changes the option only in a new version with `previous`.
 
     A service without later versions may have a method or a container called `version` or `upgrade`. A `version` that is no `int`, such as
-    "1.0", is an ordinary constant, and the service has version 1.
+    "1.0", is an ordinary constant, and the service has version 1. Rename it to use `combine`, or a base class with later versions.
 
     A service may have a plain method `restored(self)`. It is called once when a cluster begins with a backup, on all replicas alike and
     before any operation, with the backup's version active. If it raises anything, the cluster does not begin.
