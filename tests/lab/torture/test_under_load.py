@@ -1,4 +1,4 @@
-"""A loaded cluster keeps serving on slow machines. `pytest -s --thorough` shows the figures that docs/explanation/reliability.md has."""
+"""A loaded cluster keeps serving on slow machines. `pytest -s --thorough` shows the figures."""
 
 from __future__ import annotations
 
