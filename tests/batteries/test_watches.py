@@ -7,13 +7,14 @@ import threading
 import time
 from enum import Enum
 from unittest.mock import MagicMock
+from uuid import UUID
 
 import pytest
 
 import stretto
 from combined_clusters import Start, config_of
 from stretto import ClusterClosed
-from stretto.batteries import Records, changes_of, waiting, watch, watch_async
+from stretto.batteries import Records, changes_of, waiting, watch, watch_async, watches
 from stretto.batteries.queues import topic_of
 
 
@@ -40,6 +41,35 @@ def test_async_watch_ends_when_the_cluster_is_closed(processes: Start) -> None:
             await asyncio.sleep(0.2)
         with pytest.raises(ClusterClosed):
             await waiting
+
+    asyncio.run(main())
+
+
+class Forgetful(stretto.Service):
+    def __init__(self) -> None:
+        self.paid = stretto.SortedSet[UUID]()
+
+    @stretto.operation
+    def pay(self, order: UUID) -> None:
+        self.paid.add(order)
+
+    @stretto.query
+    def is_paid(self, order: UUID) -> tuple[bool, None]:
+        return order in self.paid, None
+
+
+def test_a_change_that_is_not_published_is_seen_at_the_next_read(monkeypatch):
+    monkeypatch.setattr(watches, "_REREAD_S", 0.01)
+    order = UUID(int=1)
+
+    async def main():
+        async with stretto.connect_async(Forgetful) as cluster, asyncio.timeout(20):
+            seen = watch_async(cluster, Forgetful.is_paid, order)
+            assert await anext(seen) is False
+            change = asyncio.ensure_future(anext(seen))
+            await asyncio.sleep(0.05)  # past the read that follows the subscription
+            await cluster.call(Forgetful.pay, order)
+            assert await change is True
 
     asyncio.run(main())
 

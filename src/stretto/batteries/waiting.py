@@ -33,7 +33,7 @@ PREFIX_INTERVAL_S = 0.25
 """The minimum interval between two reads of a watched prefix, in seconds. Each one transfers all of its records."""
 
 
-def changes_of(method: Callable[..., Any], name: str) -> str:
+def changes_of(method: Callable[..., Any], name: object) -> str:
     """The topic of the events that say that `method` returns something else for `name` than before."""
     if isinstance(name, Enum) and str in get_type_hints(method).values():  # the service gets only the value
         name = name.value

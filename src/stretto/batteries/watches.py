@@ -4,8 +4,8 @@
         ...
 
 A method can be watched if it takes a name and returns two things: the present value, and the milliseconds after which that may change by
-itself, as when a lease ends (None: never). Every other change publishes an event of the topic `changes_of(method, name)`. So `watch` does
-not poll, and notices an expiry in time even if no other client calls the service.
+itself, as when a lease ends (None: never). Every other change publishes an event of the topic `changes_of(method, name)`. So `watch` reads
+rarely, and notices an expiry in time even if no other client calls the service.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from stretto.services.signatures import is_paged
 
 __all__ = ["changes_of", "watch", "watch_async"]
 
+K = TypeVar("K")
 T = TypeVar("T")
 W = TypeVar("W", Wait, AsyncWait)
 
@@ -34,16 +35,20 @@ _Listing = list[tuple[str, Record]]
 
 _NOTHING: Any = object()
 
+_REREAD_S = 30.0
+"""The longest time between two reads, in seconds. A change that the service forgets to publish would otherwise never be seen."""
+
 
 @overload
-def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]: ...
+def watch(cluster: Cluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> Generator[T, None, None]: ...
 @overload
 def watch(cluster: Cluster, method: Callable[[Any, str], _Listing], name: str) -> Generator[_Listing, None, None]: ...
-def watch(cluster: Cluster, method: Callable[[Any, str], Any], name: str) -> Generator[Any, None, None]:
+def watch(cluster: Cluster, method: Callable[[Any, Any], Any], name: Any) -> Generator[Any, None, None]:
     """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
 
     `method` returns a pair: the value, and the milliseconds after which it may change by itself, or None. Any other result raises
-    TypeError. Each operation that changes the value must publish an event of the topic `changes_of(method, name)`.
+    TypeError. Each operation and each timer's method that changes the value must publish an event of the topic `changes_of(method, name)`.
+    Otherwise the change is seen up to 30 seconds late.
 
     With `Records.list_records`, the value is the list of all records whose keys begin with `name`.
 
@@ -56,7 +61,7 @@ def watch(cluster: Cluster, method: Callable[[Any, str], Any], name: str) -> Gen
         for call in reader.calls():
             with suppress(*call.tolerated):
                 call.result = cluster.call(call.method, *call.arguments)
-        return reader.value, reader.lasts_s
+        return reader.value, min(reader.lasts_s, _REREAD_S)
 
     seen = _NOTHING
     with closing(reader.wait(Wait)) as wait:
@@ -67,10 +72,10 @@ def watch(cluster: Cluster, method: Callable[[Any, str], Any], name: str) -> Gen
 
 
 @overload
-def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]: ...
+def watch_async(cluster: AsyncCluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> AsyncGenerator[T, None]: ...
 @overload
 def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], _Listing], name: str) -> AsyncGenerator[_Listing, None]: ...
-async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], Any], name: str) -> AsyncGenerator[Any, None]:
+async def watch_async(cluster: AsyncCluster, method: Callable[[Any, Any], Any], name: Any) -> AsyncGenerator[Any, None]:
     """`watch` for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
     reader = _reader_of(method, name)
 
@@ -78,7 +83,7 @@ async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], Any], 
         for call in reader.calls():
             with suppress(*call.tolerated):
                 call.result = await cluster.call(call.method, *call.arguments)
-        return reader.value, reader.lasts_s
+        return reader.value, min(reader.lasts_s, _REREAD_S)
 
     seen = _NOTHING
     with closing(reader.wait(AsyncWait)) as wait:
@@ -101,7 +106,7 @@ class _Call:
 class _Reader:
     """Reads a watched value without doing I/O, so that threads and tasks share it."""
 
-    def __init__(self, method: Callable[..., Any], name: str) -> None:
+    def __init__(self, method: Callable[..., Any], name: Any) -> None:
         self._method, self._name = method, name
         self.value: Any = None
         self.lasts_s = inf
@@ -151,6 +156,6 @@ class _PrefixReader(_Reader):
                     return listed
 
 
-def _reader_of(method: Callable[..., Any], name: str) -> _Reader:
+def _reader_of(method: Callable[..., Any], name: Any) -> _Reader:
     is_listing = is_paged(method) and get_type_hints(method).get("return") == _Listing  # an override may return a pair instead
     return (_PrefixReader if is_listing else _Reader)(method, name)
