@@ -4,6 +4,7 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing, contextmanager
+from queue import SimpleQueue
 from threading import Event
 
 import pytest
@@ -12,7 +13,21 @@ from contract_services import Accounts, Bank, Overdrawn
 import stretto
 from hosting import Processes, local_config, patient
 from http_gateways import running_gateway
-from stretto.batteries import Locks, NoJob, NotLocked, Queues, Records, hold, hold_async, take, take_async, watch, watch_async
+from stretto.batteries import (
+    Locks,
+    NoJob,
+    NotLocked,
+    Queues,
+    Records,
+    hold,
+    hold_async,
+    take,
+    take_async,
+    watch,
+    watch_async,
+    work,
+    work_async,
+)
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Interest
 from stretto.testing import EmbeddedCluster
 
@@ -192,6 +207,23 @@ def test_failed_job_is_retried(cluster, name):
         assert (job.value, job.attempt) == (b"job", 2)
     with pytest.raises(NoJob), take(cluster, name, timeout=0):
         pass
+
+
+def test_worker_does_the_jobs_of_a_queue_and_of_its_dead_queue(cluster, name):
+    done = SimpleQueue()
+    with work(cluster, name, done.put, limit=2):
+        numbers = {cluster.call(Queues.put_job, queue, b"") for queue in (name, name, f"{name}/dead")}
+        assert {done.get(timeout=TIMEOUT_S).number for _ in numbers} == numbers
+
+
+def test_async_worker_does_the_jobs_of_a_queue_and_of_its_dead_queue(target, name):
+    async def program(cluster):
+        done = asyncio.Queue()
+        async with work_async(cluster, name, done.put):
+            numbers = {await cluster.call(Queues.put_job, queue, b"") for queue in (name, name, f"{name}/dead")}
+            assert {(await done.get()).number for _ in numbers} == numbers
+
+    run_async(target, program)
 
 
 def test_watch_yields_each_change(cluster, name):

@@ -16,6 +16,7 @@ from stretto.batteries.queues import Job, JobLost, NoJob, Queues, take, take_asy
 from stretto.batteries.rates import RateLimits
 from stretto.batteries.records import Record, Records, WrongVersion
 from stretto.batteries.watches import changes_of, watch, watch_async
+from stretto.batteries.workers import work, work_async
 
 __all__ = [
     "AsyncIds",
@@ -41,4 +42,6 @@ __all__ = [
     "take_async",
     "watch",
     "watch_async",
+    "work",
+    "work_async",
 ]

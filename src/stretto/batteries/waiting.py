@@ -179,6 +179,12 @@ class Wait(_Wait[Subscription]):
             except OutcomeUnknown as error:
                 self._on_failure(error)
 
+    def interrupt(self) -> None:
+        """From another thread: make the timeout pass now."""
+        self._deadline = -inf
+        if (wakeups := self._wakeups) is not None:
+            wakeups.close()
+
     def _sleep(self, cluster: Cluster) -> None:
         try:
             self._wakeups = self._wakeups or cluster.wakeups(self._interest)
