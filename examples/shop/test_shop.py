@@ -1,16 +1,17 @@
 """The application and the worker, tested together on an embedded cluster."""
 
+from functools import partial
 from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 from fastapi.testclient import TestClient
-from shop_service import RETENTION_S, Shop
+from shop_service import RETENTION_S, SHIPPING, Shop
 from shop_web import create_app
-from shop_worker import ship_next
+from shop_worker import ship
 
 import stretto
-from stretto.batteries import NoJob, NotLocked, hold
+from stretto.batteries import take, work
 from stretto.testing import EmbeddedCluster
 
 ORDER = f"/orders/{uuid4()}"
@@ -36,6 +37,12 @@ def web(embedded):
 
 def cart(**quantities):
     return {"customer": "Ada", "items": [{"sku": sku, "quantity": quantity} for sku, quantity in quantities.items()]}
+
+
+def ship_next(worker, print_line):
+    with take(worker, SHIPPING, timeout=0) as job:
+        ship(worker, print_line, job)
+    return job
 
 
 def test_order_is_shipped(web, worker):
@@ -65,21 +72,26 @@ def test_repeated_order_counts_once(web):
 def test_refused_order_changes_nothing(web, worker, wrong, status_code):
     assert web.put(ORDER, json=cart(tea=2, **wrong)).status_code == status_code
     assert web.get("/products/tea").json()["stock"] == 5
-    with pytest.raises(NoJob):
-        ship_next(worker, print, timeout=0)
+    assert worker.call(Shop.count_jobs, SHIPPING) == 0
 
 
-def test_shipping_is_retried_after_a_failure(embedded, web, worker):
+def test_repeated_job_prints_no_second_label(web, worker):
     web.put(ORDER, json=cart(tea=1))
-    with pytest.raises(OSError, match="out of paper"):
-        ship_next(worker, Mock(side_effect=OSError("out of paper")))
-    assert web.get(ORDER).json()["status"] == "placed"
-    embedded.advance(1)
-    ship_next(worker, print, timeout=0)
+    printer = Mock()
+    ship(worker, printer, ship_next(worker, print))
+    printer.assert_not_called()
+
+
+def test_shipping_is_retried_after_a_failure(web, worker):
+    printer = Mock(side_effect=[OSError("out of paper"), None, None])
+    with worker.subscribe("shipped") as shipped, work(worker, SHIPPING, partial(ship, worker, printer)):
+        web.put(ORDER, json=cart(tea=1))
+        assert shipped.wait(30)
     assert web.get(ORDER).json()["status"] == "shipped"
 
 
 def test_one_worker_prints_at_a_time(web, worker):
     web.put(ORDER, json=cart(tea=1))
-    with hold(worker, "printer"), pytest.raises(NotLocked):
-        ship_next(worker, print, timeout=0)
+    holders = []
+    ship_next(worker, lambda line: holders.append(len(worker.call(Shop.lock_holders, "printer")[0])))
+    assert holders == [1, 1]
