@@ -200,7 +200,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: jobs have failed ten times, and wait in dead queues; the replicas' logs name them."
+          summary: "{{ $labels.job }}: jobs have failed ten times or are too large, and are in dead queues; the replicas' logs name them."
       - alert: StrettoDifferentHashSeeds
         expr: max by (job) (stretto_warning{kind="different_hash_seeds"}) > 0
         for: 5m

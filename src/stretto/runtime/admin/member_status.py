@@ -156,7 +156,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     timers_disabled: bool = False
     """Whether its configuration stops it from firing the service's timers."""
     dead_jobs: _Count = 0
-    """The ready jobs of all dead queues, if the service has `Queues`."""
+    """The jobs of all dead queues, if the service has `Queues`."""
     hash_probe: int | None = None
     """A number that is equal for equal hash seeds; None if its release does not report it."""
     platform: str = ""

@@ -74,7 +74,7 @@ METRICS = (
     Metric("stretto_timers_pending", "gauge", "timers that are set", "timers", 1, "container", "pending"),
     Metric("stretto_timers_failing", "gauge", "timers whose last call has failed", "timers", 1, "container", "failing"),
     Metric("stretto_timers_late_seconds", "gauge", "how late the first timer is; 0 on followers", "timers", 1, "container", "late_s"),
-    Metric("stretto_dead_jobs", "gauge", "jobs that wait in dead queues", "dead_jobs"),
+    Metric("stretto_dead_jobs", "gauge", "jobs in dead queues, also while they are retried", "dead_jobs"),
     Metric("stretto_turn_seconds", "histogram", "duration of a loop iteration, from input to replies, including the disk sync", "turn_s"),
     Metric("stretto_fsyncs_total", "counter", "how often files were synced", "fsyncs"),
     Metric("stretto_fsync_median_seconds", "gauge", "median time of the last thousand syncs", "fsync_us.p50", 1e-6),
