@@ -65,7 +65,7 @@ class Admission(Part):
         self.query_ns = 0
         """The part of `executed_ns` that queries have taken."""
         self.logged_ns = 0
-        """The time that log entries have taken in all earlier slices."""
+        """The time that log entries have taken in all earlier slices, and in the replay at the start."""
         self.slice_listeners: list[Callable[[], None]] = []
         """Called when a slice begins, before the backlog is served."""
         self.follower_lacks: Callable[[int], bool] | None = None

@@ -3,12 +3,15 @@
 After each *interval* of execution, a replica takes an extra checkpoint. It does so ahead of need,
 because one that is requested during a view change cannot commit.
 
-- A peer that lacks two whole intervals gets the newest checkpoint instead of entries. It executes
+- A peer that lacks a whole interval gets the newest checkpoint instead of entries. It executes
   no faster than its leader, so it would never catch up with a saturated one.
 - When the log on disk has four intervals, a checkpoint replaces it.
 
-The sender gives such a transfer half of a busy core. A restart replays at most four intervals, and what
+The sender gives such a transfer half of a busy core. A restart replays at most five intervals, and what
 was executed while its checkpoint was written.
+
+A start that forgot how long its log takes would add four intervals to it after each crash, and have
+no recent checkpoint for its peers. So replay counts as execution.
 
 Each replica decides by its own clock. Safety does not depend on this module.
 """
@@ -17,9 +20,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from stretto.core.node import Message
 from stretto.core.state_machine import SizedMachine
 from stretto.replication.admission import Admission
+from stretto.replication.messages import StoredChunk
 from stretto.replication.part import Part, Shared
+from stretto.replication.records import Committed
 from stretto.replication.recovery.checkpoint_reader import CheckpointReader
 
 MIN_INTERVAL = 25
@@ -31,7 +37,7 @@ NS_PER_BYTE = 30
 _COST_RATIO = 50
 """The shortest interval as a multiple of the time that taking a checkpoint took. A plain `StateMachine` is copied for that."""
 
-_INTERVALS_OF_LAG = 2
+_INTERVALS_OF_LAG = 1
 _INTERVALS_ON_DISK = 4
 
 
@@ -46,11 +52,24 @@ class ReplayLimit(Part):
         self._began_ns = 0  # `Admission.logged_ns` when this interval began
         self._next_check_ns = self._min_interval_ns  # on the same clock
         self._starts = [0] * _INTERVALS_ON_DISK  # the committed position when each recent interval began
+        self._last_replayed_ns: int | None = None  # when the previous record had been replayed
         admission.slice_listeners.append(self._on_slice)
 
+    def replay(self, record: Message) -> None:
+        """See `Part`. Count the time that the record took, unless it loaded a checkpoint: a newer one would load no faster."""
+        if self._last_replayed_ns is not None and not isinstance(record, StoredChunk):
+            self._admission.logged_ns += self.port.now_ns - self._last_replayed_ns
+        if isinstance(record, Committed):
+            self._end_interval_if_due()
+        self._last_replayed_ns = self.port.now_ns
+
     def _on_slice(self) -> None:
+        if self.group.accepting:
+            self._end_interval_if_due()
+
+    def _end_interval_if_due(self) -> None:
         logged_ns = self._admission.logged_ns
-        if logged_ns < self._next_check_ns or not self.group.accepting:
+        if logged_ns < self._next_check_ns:
             return
         self._next_check_ns = self._began_ns + NS_PER_BYTE * self._checkpoint_bytes()
         if logged_ns >= self._next_check_ns:
