@@ -69,6 +69,7 @@ def merging_while_it_fetches(begins_epoch: bool = False) -> tuple[Stage, list[Mu
     r2.view_change.start(1, "scenario")
     stage.deliver(StartViewChange, source=1, to=2)
     stage.deliver(StartViewChange, source=2, to=1)
+    r1.view_change.has_passed_on = True
     stage.deliver(DoViewChange, source=2, to=1)
     assert r1.view_change.merging is not None
     stage.lose()
@@ -369,6 +370,7 @@ def test_a_leader_merges_what_it_has_fetched_and_not_what_it_had_before() -> Non
     r4.on_message(y.client, y)
     stage.lose()
     r4.view_change.start(9, "scenario")
+    r4.view_change.has_passed_on = True
     known, summary = r4.group.incarnations, chain(log.hash_at(position - 1), x)
     for voter in (1, 2):
         r4.on_message(voter, DoViewChange(known, 9, 0, position, summary, position, ()))
@@ -392,6 +394,7 @@ def test_a_view_starts_after_all_that_its_leader_has_fetched() -> None:
     assert r1.state.committed < position
     r1.view_change.start(1, "scenario")
     stage.lose()
+    r1.view_change.has_passed_on = True
     r1.on_message(2, DoViewChange(r1.group.incarnations, 1, 0, position, hashes[position], position, ()))
     stage.run(100 * MS, lambda flight: isinstance(flight.message, Fetch | FetchCheckpoint | CheckpointChunk))
     assert (r1.view, r1.group.status, r1.transfer.checkpoints_installed) == (1, Status.NORMAL, 1)
@@ -407,6 +410,7 @@ def test_other_votes_are_merged_if_a_voter_loses_its_state_while_we_fetch() -> N
     x = cast(Request, stage.waiting(Request, to=4)[0].message)
     stage.lose()
     r4.view_change.start(4, "scenario")
+    r4.view_change.has_passed_on = True
     summary = chain(r4.state.log.last_hash, x)
     for voter in (1, 2, 3):
         r4.on_message(voter, DoViewChange(r4.group.incarnations, 4, 0, position, summary, position, ()))

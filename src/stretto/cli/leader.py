@@ -38,7 +38,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
     """Transfer leadership to replica INDEX. The default is the follower that lags least.
 
     Calls pause for one view change. Use this before the leader's machine is disconnected: the others notice a lost machine only after
-    leader_timeout_ms. Exit status 1 if another replica leads afterwards.
+    leader_timeout_ms. A follower that lags leads once it has caught up. Exit status 1 if another replica leads afterwards.
     """
     from stretto.replication.messages import TransferLeadership, TransferReply
     from stretto.runtime.admin.metrics import require_admin
@@ -50,6 +50,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
     if config.n == 1:
         raise click.UsageError("cannot transfer leadership: the cluster has only one replica")
     successor = _successor(config, index, timeout)
+    deadline = time.monotonic() + timeout
     for _ in range(_TRIES):
         reply = asyncio.run(ask_leader(config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, timeout))
         if reply.reason:
@@ -57,6 +58,11 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
         leader, view = _wait_for(config, reply.view, timeout)
         if leader == successor:
             break
+        if problem := _wait_for_catch_up(config, successor, deadline):
+            echo(f"replica {successor} cannot lead: {problem}", err=True)
+            break
+    else:
+        echo(f"replica {successor} lagged, or responded too late, in {_TRIES} view changes; try again under less load", err=True)
     if as_json:
         print_json({"leader": leader, "view": view, "moved": leader == successor})
     else:
@@ -77,6 +83,20 @@ def _successor(config: ClusterConfig, index: int | None, timeout_s: float) -> in
     if index is None:
         raise StrettoError("no follower is ready to lead; see stretto status")
     raise StrettoError(f"replica {index} is not ready to lead: {candidates[0].get('problem') or candidates[0]['role']}")
+
+
+def _wait_for_catch_up(config: ClusterConfig, index: int, deadline: float) -> str:
+    """Wait until a replica has the entries that are committed now: it passes a view on if it lacks any. Returns why not, or nothing."""
+    replicas = _replicas(config)
+    target = max(replica["committed"] or 0 for replica in replicas)
+    while (committed := replicas[index]["committed"]) is None or committed < target:
+        if time.monotonic() >= deadline:
+            if committed is None:
+                return "it does not respond; see stretto status"
+            return f"it lacks {replicas[index]['lag']:,} committed entries; try again when stretto status shows a small lag"
+        time.sleep(_PAUSE_SECONDS)
+        replicas = _replicas(config)
+    return ""
 
 
 def _wait_for(config: ClusterConfig, view: int, timeout_s: float) -> tuple[int, int]:
