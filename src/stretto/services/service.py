@@ -32,6 +32,7 @@ from stretto.services.signatures import Method, Runner, restored_of
 from stretto.services.sizes import SizeEstimate, weight_of
 from stretto.services.timers.schedule import ServiceSchedule
 from stretto.services.undo_log import roll_back
+from stretto.services.values.dates import DATE_SUBCLASSES_VERSION, converts_dates
 from stretto.services.versions import (
     SINCE_MARK,
     code_version,
@@ -189,6 +190,7 @@ class ServiceMachine:
         """See ClusterVersionMachine. A machine outside a cluster has the newest."""
         for instance in self._instances:
             instance.context.cluster_version = cluster_version
+            instance.variables.run(converts_dates.set, cluster_version >= DATE_SUBCLASSES_VERSION)
         self._show(self.version)
 
     def set_max_result_bytes(self, max_bytes: int) -> None:

@@ -29,6 +29,7 @@ from stretto.services.values.encoding import (
     decoder,
     encode_any,
     encode_any_result,
+    encode_plain,
     encode_value,
     encode_with_any,
     fill_dataclasses,
@@ -263,13 +264,13 @@ def compile_method(where: str, name: str, mark: Mark, function: Callable[..., An
 def _encoder(declared: Any, for_other_keys: Callable[[Any], bytes], ordered_dicts: bool) -> Callable[[Any], bytes]:
     """The encoder for a type. The choice is fixed for the types that stored logs may hold."""
     if any(isinstance(part, AnyType) for part in parts_of(type_info(declared))):
-        encoders = (encode_ordered_without_models, encode_ordered) if ordered_dicts else (encode, encode_value)
+        encoders = (encode_ordered_without_models, encode_ordered) if ordered_dicts else (encode_plain, encode_value)
         return partial(encode_with_any, *encoders, decoder(declared))
     if ordered_dicts and has_dicts(declared):
         return encode_ordered
     if has_dynamic_parts(declared):
         return encode_value
-    return for_other_keys if has_other_keys(declared) else encode
+    return for_other_keys if has_other_keys(declared) else encode_plain
 
 
 def _signature(where: str, function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, tuple[Any]], Any]:

@@ -18,11 +18,11 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from stretto.core.state_machine import encode
 from stretto.services.interruption import keep_whole
 from stretto.services.undo_log import Container
 from stretto.services.values.aliases import has_alias
-from stretto.services.values.encoding import decoder
+from stretto.services.values.dates import recognised
+from stretto.services.values.encoding import decoder, encode_plain
 from stretto.services.values.models import adapt, expand, is_model
 
 keep_whole(__name__)
@@ -110,7 +110,7 @@ class ValueType:
             return value
         reason = ""
         try:
-            kept = self.decode(encode(value))
+            kept = self.decode(encode_plain(value))
             if kept == value:
                 return kept
         except msgspec.ValidationError:
@@ -149,7 +149,7 @@ def _example(info: inspect.Type) -> Any:
         return tuple(map(_example, info.item_types))
     if isinstance(info, inspect.EnumType):
         return "" if issubclass(info.cls, str) else 0
-    return repeat(_example(info.item_type)) if isinstance(info, inspect.VarTupleType) else _EXAMPLE_KEYS[type(info)]
+    return repeat(_example(info.item_type)) if isinstance(info, inspect.VarTupleType) else _EXAMPLE_KEYS[type(recognised(info))]
 
 
 def _is_comparable(bound: Any, example: Any) -> bool:
@@ -286,7 +286,8 @@ def _named_parts(info: inspect.Type, *, expand_models: bool = True, all_mappings
     seen: set[Any] = set()
     waiting: list[tuple[str, Any]] = [("", info)]
     while waiting:
-        owner, part = waiting.pop()
+        owner, found = waiting.pop()
+        part: Any = recognised(found)
         if expand_models:
             part = expand(part)
         if isinstance(part, inspect.Metadata):

@@ -10,14 +10,18 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.state_machine import encode
+from stretto.services.values.dates import date_base, date_hook
 from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
 
 SCALARS: frozenset[type] = frozenset((bool, int, str, bytes, float, type(None)))
-_NATIVE = (bytes, bytearray, memoryview, datetime)
+_NATIVE_IN_RESULTS = (bytes, date_base(datetime))
+_NATIVE = (*_NATIVE_IN_RESULTS, bytearray, memoryview)
 _encode_as_is = msgspec.msgpack.Encoder().encode
 _encode_value = msgspec.msgpack.Encoder(order="deterministic", enc_hook=enc_hook).encode
 _encode_event = msgspec.msgpack.Encoder(order="deterministic", enc_hook=dump_hook).encode
+
+encode_plain = msgspec.msgpack.Encoder(order="deterministic", enc_hook=date_hook).encode
+"""Encode a value without models, whose dicts have text keys."""
 
 
 def decoder(declared: Any) -> Callable[[Any], Any]:
@@ -153,16 +157,16 @@ def fill_dataclasses(value: Any) -> None:
 
 
 def encode_any(value: Any) -> bytes:
-    """As `encode`, also for dicts with keys that are no text: these are in the order of the encoded keys."""
-    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE)))
+    """As `encode_plain`, also for dicts with keys that are no text: these are in the order of the encoded keys."""
+    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=date_hook)))
 
 
 def encode_any_result(value: Any) -> bytes:
-    """As `encode` where that works, since replicas of all releases must give the same result. Else as `encode_any`, without bytearrays."""
+    """As `encode_plain` where that works, since replicas of all releases must agree. Else as `encode_any`, without bytearrays."""
     try:
-        return encode(value)
+        return encode_plain(value)
     except TypeError:
-        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, datetime))))
+        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE_IN_RESULTS, enc_hook=date_hook)))
 
 
 def _sorted(value: Any) -> Any:

@@ -22,6 +22,7 @@ import msgspec
 from msgspec import inspect
 
 from stretto.services.values.aliases import is_alias, resolve_alias
+from stretto.services.values.dates import date_base, date_hook
 
 UNSET_KEY = "_unset"
 """The key that lists the fields missing from `model_fields_set`. No field of a model starts with an underscore."""
@@ -183,7 +184,7 @@ def dump_hook(value: Any) -> Any:
         return value.model_dump()
     if is_text_class(type(value)):
         return str(value)
-    return _encode_plain(value)  # raises msgspec's own TypeError, whose text a replayed operation may use
+    return date_hook(value)
 
 
 def all_fields_hook(value: Any) -> Any:
@@ -205,6 +206,8 @@ def dec_hook(kind: Any, data: Any) -> Any:
         return _build_member(kind, data)
     if is_text_class(kind) and isinstance(data, str):
         return kind(data)
+    if (base := date_base(kind)) is not None:  # freezegun's class, which has replaced the annotated one
+        return msgspec.convert(data, base)
     raise TypeError(f"Expected `{kind.__name__}`, got `{type(data).__name__}`")
 
 

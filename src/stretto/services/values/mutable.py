@@ -16,10 +16,9 @@ from typing import Any
 import msgspec
 from msgspec import Raw, inspect
 
-from stretto.core.state_machine import encode
 from stretto.services.deep_stack import on_own_stack
 from stretto.services.values.declared import ValueType, has_dicts, has_dynamic_parts, has_other_keys, parts_of
-from stretto.services.values.encoding import encode_value
+from stretto.services.values.encoding import encode_plain, encode_value
 from stretto.services.values.models import is_model
 from stretto.services.values.ordered import encode_ordered, encode_prepared
 
@@ -33,7 +32,7 @@ class MutableType(ValueType):
         super().__init__(declared, where, role)
         self.is_ordered = ordered_dicts and has_dicts(self.declared)
         """Whether values have the encoding of `stretto.services.values.ordered`."""
-        sorting = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode
+        sorting = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode_plain
         self._encode = encode_ordered if self.is_ordered else sorting
         self._encode_decoded = encode_prepared if self.is_ordered else sorting
         self._has_strays = _stray_finder(inspect.type_info(self.declared))

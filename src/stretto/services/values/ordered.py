@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from stretto.services.values.dates import date_hook
 from stretto.services.values.encoding import SCALARS, encode_event
 from stretto.services.values.models import dump_hook, enc_hook
 
@@ -43,7 +44,7 @@ def encode_ordered(value: Any) -> bytes:
 
 def encode_ordered_without_models(value: Any) -> bytes:
     """As `encode_ordered`, but raise TypeError at a model."""
-    return msgspec.msgpack.encode(_prepared(value))
+    return msgspec.msgpack.encode(_prepared(value), enc_hook=date_hook)
 
 
 def encode_ordered_event(value: Any) -> bytes:

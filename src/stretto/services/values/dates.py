@@ -1,0 +1,43 @@
+"""Subclasses of `date` and `datetime`, as pandas, pendulum and freezegun make them. msgspec encodes only the exact classes.
+
+Freezegun also replaces the two names in every module, msgspec's included. So a class is recognised by its bases, and not by those names.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any
+
+import msgspec
+from msgspec import inspect
+
+DATE_SUBCLASSES_VERSION = 5
+"""The cluster version from which a service may return, store and publish them. Older logs hold the failure of such an operation."""
+
+converts_dates = ContextVar("converts_dates", default=True)
+"""False in the context variables of a service whose cluster has an earlier version."""
+
+_encode_plain = msgspec.msgpack.Encoder().encode
+
+
+def date_base(kind: Any) -> Any:
+    """The standard library's `datetime` or `date`, if `kind` is that class or a subclass; otherwise None."""
+    bases = kind.__mro__ if isinstance(kind, type) else ()
+    return next((base for base in bases if base.__module__ == "datetime" and base.__name__ in ("datetime", "date")), None)
+
+
+def date_hook(value: Any) -> Any:
+    """The `enc_hook` that converts an instance of a subclass, and refuses anything else."""
+    if (base := date_base(type(value))) is None or not converts_dates.get():
+        return _encode_plain(value)  # raises msgspec's own TypeError, whose text a replayed operation may use
+    day = value.year, value.month, value.day
+    if base.__name__ == "date":
+        return base(*day)
+    return base(*day, value.hour, value.minute, value.second, value.microsecond, value.tzinfo, fold=value.fold)
+
+
+def recognised(info: inspect.Type) -> inspect.Type:
+    """Correct msgspec's description of the standard classes, which it takes for unknown ones under freezegun."""
+    if isinstance(info, inspect.CustomType) and date_base(info.cls) is info.cls:
+        return inspect.DateType() if info.cls.__name__ == "date" else inspect.DateTimeType()
+    return info
