@@ -120,3 +120,28 @@ def test_a_method_whose_decorator_gives_it_an_argument_is_called():
     machine = ServiceMachine(Skipping)
     machine.restored(0)
     assert machine.service.next_ticket.value == 5
+
+
+class Holds(Service):
+    def __init__(self) -> None:
+        self.started = stretto.Timers[int](self._expire)
+        self.cancelled = stretto.Timers[int](self._expire)
+        self.cancelled[1] = stretto.Timer(at_ns=1)
+
+    def _expire(self, key: int) -> None: ...
+
+    @operation
+    def hold(self) -> None: ...
+
+    def restored(self) -> None:
+        self.started.start(1, 10)
+        self.started.start(2, 10)
+        del self.cancelled[1]
+
+
+def test_timer_that_restored_starts_is_kept_and_gets_one_warning(caplog):
+    machine = ServiceMachine(Holds)
+    machine.restored(5)
+    [warning] = caplog.messages
+    assert "a timer of started, but its now_ns is the time of the backup" in warning
+    assert machine.service.started[1].at_ns == 10 * 10**9 + 5

@@ -23,7 +23,7 @@ from stretto.services.constants import ConstantWatch
 from stretto.services.deep_stack import STACK_BYTES, on_own_stack, with_reserve
 from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
 from stretto.services.edits.project import user_modules
-from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, may_hide_overflow, release_locals
+from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, logger, may_hide_overflow, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
@@ -383,9 +383,20 @@ class ServiceMachine:
             self._variables.run(lambda: on_own_stack(with_reserve, context.copies.run_hook, method, self.service))
         except Exception as error:
             raise msgspec.DecodeError(f"restored() has raised {error!r} at {location_of(error, method.__code__)}") from error
+        else:
+            self._warn_of_started_timers()
         finally:
             self._journal.clear()
             self.events.clear()  # there are no subscribers yet
+
+    def _warn_of_started_timers(self) -> None:
+        """A grace period that `restored` starts may be over before the cluster runs. An error would refuse restores that work today."""
+        for name, each in self._context.timers.items():
+            if any(step[1] is each.timers and step[2] in each.timers for step in self._journal):
+                logger.warning(
+                    f"restored() has set a timer of {name}, but its now_ns is the time of the backup, so the timer may be overdue already;"
+                    " start a grace period in an operation after the restore"
+                )
 
     def _reader_of(self, version: int) -> ServiceInstance:
         """The instance that can load a state of this version. Raises msgspec.DecodeError if there is none."""
