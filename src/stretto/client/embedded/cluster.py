@@ -8,6 +8,7 @@ import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from math import isfinite
 from random import Random
 from threading import Event, RLock, Thread
@@ -74,7 +75,7 @@ class EmbeddedReplica:
         self.cluster_id = os.urandom(16)
         self.lock = RLock()
         self.broker = Broker(self.cluster_id)
-        started_ns = time.time_ns()
+        started_ns = _wall_ns()
         self._machine = newest(service_class, started_ns)
         self._machine.set_max_result_bytes(limits.max_result_bytes)
         self._machine.on_mistake = _log_exception
@@ -107,16 +108,27 @@ class EmbeddedReplica:
         """Fire the timers that are due now, or within `ahead_ns`. Raises what `execute` does."""
         if self._machine.timer_schedule is not None:
             with self.lock:
-                now_ns = max(self._now_ns, time.time_ns() + self._offset_ns)
+                now_ns = max(self._now_ns, _wall_ns() + self._offset_ns)
                 fire_between(self._machine.timer_schedule, now_ns, now_ns + ahead_ns, self.execute, _log_timer_failure)
+
+    def fire_due_timers(self) -> None:
+        """Fire the timers that are due, and log a failed check. Each call begins so, since a test may just have moved the wall clock."""
+        try:
+            with self.lock:
+                if not self._is_executing:
+                    self.fire_timers()
+        except Exception:  # a method is not deterministic, or a filter has made a warning an error
+            logger.exception("the check of a timer's call failed")
 
     def execute(self, operation: bytes, time_ns: int | None = None) -> bytes:
         """Execute an operation, publish its events, and return its result. Raises AssertionError if it is not deterministic.
 
-        `time_ns` replaces the clock's reading.
+        `time_ns` replaces the clock's reading in a timer's call.
         """
+        if time_ns is None:
+            self.fire_due_timers()
         with self._executing(operation):
-            now_ns = self._now_ns = max(self._now_ns + 1, time.time_ns() + self._offset_ns if time_ns is None else time_ns)
+            now_ns = self._now_ns = max(self._now_ns + 1, _wall_ns() + self._offset_ns if time_ns is None else time_ns)
             entropy = self._random.getrandbits(32)
             self._machine.events.clear()
             result, undo = self._machine.execute(operation, now_ns, entropy)
@@ -132,6 +144,7 @@ class EmbeddedReplica:
 
     def read(self, operation: bytes) -> StaleReply:
         """Answer a query as an observer without any lag would."""
+        self.fire_due_timers()
         with self._executing(operation):
             result = self._machine.query(operation)
             if result is not None and len(result) > self._limits.max_result_bytes:
@@ -153,14 +166,18 @@ class EmbeddedReplica:
                 self._is_executing = False
 
 
+def _wall_ns() -> int:
+    """The wall clock. Freezegun's `time_ns` gives our thread the real time, so its `datetime` is asked if that is in place."""
+    if datetime.__module__ == "datetime":
+        return time.time_ns()
+    return round(datetime.utcnow().replace(tzinfo=UTC).timestamp() * 1e6) * 1_000  # its `now` would add `tz_offset`
+
+
 def _fire_in_real_time(reference: weakref.ref[EmbeddedReplica]) -> None:
     """Fire timers as they come due, until the cluster is freed."""
     never = Event()  # a test may have patched `time.sleep`
     while (replica := reference()) is not None:
-        try:
-            replica.fire_timers()
-        except Exception:  # a method is not deterministic, or a filter has made a warning an error
-            logger.exception("the check of a timer's call failed")
+        replica.fire_due_timers()
         del replica
         never.wait(SWEEP_INTERVAL_NS / 1e9)
 
