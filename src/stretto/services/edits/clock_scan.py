@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache, partial
+from random import Random, SystemRandom
 from types import BuiltinFunctionType, ClassMethodDescriptorType, CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
@@ -28,13 +29,16 @@ from stretto.services.edits.scope import Scope, attribute_of, is_class, unwrappe
 from stretto.services.failures import logger
 
 _CLOCK = re.compile(
-    r"time\.(time|time_ns|strftime|localtime|gmtime|ctime|asctime)|date(time)?\.(now|utcnow|today)|django\.utils\.timezone\.now"
+    r"time\.((time|monotonic|perf_counter|process_time|thread_time|clock_gettime)(_ns)?|strftime|localtime|gmtime|ctime|asctime)"
+    r"|date(time)?\.(now|utcnow|today)|django\.utils\.timezone\.now"
 )
 _RANDOM = re.compile(r"uuid\.uuid[1467]|secrets\.(token|rand)\w+|posix\.urandom|(random\.)?(System)?Random\.[a-z]\w+")
 _TIME_ARGUMENT = {"time.strftime": 1, "time.localtime": 0, "time.gmtime": 0, "time.ctime": 0, "time.asctime": 0}
 """The index of the argument that these functions use instead of the clock."""
 _LOCAL_TIME = re.compile(r"date(time)?\.fromtimestamp|time\.(localtime|ctime|mktime)")
 _ZONE_METHODS = frozenset(("astimezone", "timestamp"))
+_OWN_RANDOM = "self.random, a counter or an argument"
+_SEEDING = frozenset(("seed", "setstate"))
 _NAMED_ZONE = "an explicit time zone, as in datetime.fromtimestamp(seconds, UTC)"
 
 _OUTPUT = re.compile(r"(.*\.)?(p?print|debug|info|warn|warning|error|exception|critical|log|observe|std(out|err)\.write)")
@@ -120,11 +124,14 @@ class _Scanner:
             return
         scope.add_imports(tree := _tree_of(function))
         live = live_nodes(tree, partial(self._is_output, scope), is_result_used=is_result_used)
+        is_seeded = not _SEEDING.isdisjoint(function.__code__.co_names)
         for node in (node for statement in body_of(tree) for node in ast.walk(statement)):
             if isinstance(node, ast.Attribute) and type(target := scope.resolve(node)) is property:
                 yield from self.uses_in(target, owner, node in live)
             elif isinstance(node, ast.Call):
                 for description, callee, self_class in _callees(scope.resolve(node.func), owner, node):
+                    if callee is Random and is_seeded:
+                        continue
                     if node in live and (remedy := _NAMED_ZONE if _converts_local_time(scope, node) else _remedy_for(callee, node)):
                         location = f"{os.path.basename(function.__code__.co_filename)}:{node.lineno}"
                         yield _Use(description or f"{ast.unparse(node.func)}()", location, remedy)
@@ -147,6 +154,8 @@ def _has_output_name(call: ast.Call) -> bool:
 def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
     """What to use instead of a function; None unless it is a clock, local time or a source of randomness."""
     function = unwrapped(function)
+    if function is SystemRandom or (function is Random and (call is None or _omits(call, 0, "x"))):
+        return _OWN_RANDOM
     if type(function) not in (FunctionType, BuiltinFunctionType, ClassMethodDescriptorType):
         return None
     name = f"{getattr(function, '__module__', None) or ''}.{function.__qualname__}".lstrip(".")
@@ -155,7 +164,7 @@ def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
         return "self.now_ns"
     if _LOCAL_TIME.fullmatch(name) and (call is None or _omits(call, 1, "tz")):
         return _NAMED_ZONE
-    return "self.random, a counter or an argument" if _RANDOM.fullmatch(name) else None
+    return _OWN_RANDOM if _RANDOM.fullmatch(name) else None
 
 
 def _mentions_zone_method(code: CodeType) -> bool:
@@ -181,7 +190,7 @@ def _omits(call: ast.Call, index: int, name: str) -> bool:
 
 def _callees(target: Any, owner: type, call: ast.Call | None = None) -> Iterator[tuple[str, Any, type]]:
     """Yield what a call of `target` runs: a description unless that is the target itself, the function, and the class of its `self`."""
-    if not is_class(target):
+    if not is_class(target) or target is Random or target is SystemRandom:
         yield "", target, owner
         return
     yield f"{target.__name__}.__post_init__", attribute_of(target, "__post_init__"), target
