@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from itertools import chain, islice
 from time import process_time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from stretto.core.errors import ApplicationError, OperationFailed
 from stretto.core.state_machine import FAILURE, Interrupted, Undo
@@ -25,6 +25,12 @@ _PART = 8
 
 _TIMERS_BETWEEN, _TIMERS_AFTER = 2, 8
 """The most timers that fire before each drawn call, and after the last one."""
+
+_ELSEWHERE = "in a process with another hash seed and time zone"
+_ELSEWHERE_REMEDY = (
+    "Instead of local time, name a zone, as in datetime.fromtimestamp(seconds, UTC).date(). Sort a set before iterating over it, and use"
+    " hashlib instead of hash()."
+)
 
 
 def check_service(
@@ -225,8 +231,9 @@ class _Trial:
             return
         results, last = other.execute(self._operations)
         for position, result in enumerate(results):
-            self._check_result(position, result, "in a process with another hash seed and time zone")
-        self._require(last == self._snapshots[-1], len(results), "leaves another state in a process with another hash seed and time zone")
+            self._check_result(position, result, _ELSEWHERE, _ELSEWHERE_REMEDY)
+        if last != self._snapshots[-1]:
+            self._fail(f"operation {len(results)} leaves another state {_ELSEWHERE}", _ELSEWHERE_REMEDY)
 
     def _execute_first(self, machine: ServiceMachine) -> list[Undo]:
         undos = []
@@ -284,10 +291,10 @@ class _Trial:
         first, now = ("something", "nothing") if undo is None else ("nothing", "something")
         self._require((undo is not None) == self._has_written[position], position, f"wrote {first} at first, and {now} {when}")
 
-    def _check_result(self, position: int, result: bytes, when: str) -> None:
+    def _check_result(self, position: int, result: bytes, when: str, *remedy: str) -> None:
         if result != self._results[position]:
             first, now = self._show(position, self._results[position]), self._show(position, result)
-            self._require(False, position, f"gave {first} at first, and {now} {when}")
+            self._fail(f"operation {position + 1} gave {first} at first, and {now} {when}", *remedy)
 
     def _check_state(self, machine: ServiceMachine, position: int, when: str) -> None:
         self._require(machine.snapshot() == self._snapshots[position], position - 1, f"does not leave the same state {when}")
@@ -300,9 +307,11 @@ class _Trial:
 
     def _require(self, holds: bool, position: int, what: str) -> None:
         if not holds:
-            lines = [f"  {index + 1}. {self._signature(call)}" for index, call in enumerate(self._calls)]
-            where = f"operation {position + 1}" if position >= 0 else "no operation yet:"
-            raise AssertionError("\n".join([f"{self._class.__name__}: {where} {what}", *lines]))
+            self._fail(f"operation {position + 1} {what}" if position >= 0 else f"no operation yet: {what}")
+
+    def _fail(self, fault: str, *remedy: str) -> NoReturn:
+        lines = [f"  {index + 1}. {self._signature(call)}" for index, call in enumerate(self._calls)]
+        raise AssertionError("\n".join([f"{self._class.__name__}: {fault}", *lines, *remedy]))
 
     def _signature(self, call: Call) -> str:
         parameters = self._codec.methods[call.method].parameters
