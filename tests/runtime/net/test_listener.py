@@ -51,3 +51,22 @@ def test_ipv6_wildcard_also_accepts_ipv4():
     [wildcard] = asyncio.run(listeners_at("::", 0, 1))
     with wildcard, socket.create_connection(("127.0.0.1", wildcard.getsockname()[1])) as client:
         assert client.getpeername()[1] == wildcard.getsockname()[1]
+
+
+def test_address_that_the_machine_lacks_is_skipped_unless_it_is_the_only_one(monkeypatch):
+    """The kernel refuses ::1 as it does in a container without IPv6."""
+
+    def bind(sock, address, plain=socket.socket.bind):
+        if sock.family == socket.AF_INET6:
+            raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+        plain(sock, address)
+
+    found = [(socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", 0, 0, 0)), (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))]
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments, **options: found)
+    [listener] = asyncio.run(listeners_at("localhost", 0, 1))
+    with listener:
+        assert listener.getsockname()[0] == "127.0.0.1"
+    del found[1]
+    with pytest.raises(OSError, match=r"[Aa]ddress"):
+        asyncio.run(listeners_at("localhost", 0, 1))

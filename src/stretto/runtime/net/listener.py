@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import resource
 import socket
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from stretto.runtime.net.pending_logins import PendingLogins
@@ -165,17 +166,26 @@ class Server:
 
 
 async def listeners_at(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """A listening socket for each address of `host`. That of `::` also takes IPv4. Raises OSError."""
-    if host == "::" and socket.has_dualstack_ipv6():  # asyncio would set IPV6_V6ONLY
-        listener = socket.create_server((host, port), family=socket.AF_INET6, backlog=backlog, dualstack_ipv6=True)
-        listener.setblocking(False)
-        return [listener]
-    bound = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
-    try:
-        listeners = [sock.dup() for sock in bound.sockets]
-    finally:
-        bound.close()
-    for listener in listeners:
-        listener.setblocking(False)
-        listener.listen(backlog)
+    """A listening socket for each address of `host` that this machine has. That of `::` also takes IPv4. Raises OSError.
+
+    A container without IPv6 still lists ::1 for localhost, which asyncio's `create_server` skips only from Python 3.13 on.
+    """
+    found = await asyncio.get_running_loop().getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    is_dual = host == "::" and socket.has_dualstack_ipv6()
+    listeners: list[socket.socket] = []
+    missing: list[OSError] = []
+    with ExitStack() as opened:
+        for family, _, _, _, address in dict.fromkeys(found):
+            try:
+                listeners.append(
+                    opened.enter_context(socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=is_dual))
+                )
+                listeners[-1].setblocking(False)
+            except OSError as error:
+                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                    raise
+                missing.append(error)
+        if not listeners:
+            raise missing[0]
+        opened.pop_all()
     return listeners
