@@ -9,10 +9,12 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from msgspec.msgpack import encode
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog
 from stretto.redis.gateway.server import Gateway
+from stretto.redis.store import Answer
 from stretto.runtime.net.users import with_password
 from support.resp import Transport
 
@@ -111,5 +113,29 @@ def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(
         first.note_replied()
         await asyncio.sleep(0)
         assert b"second" in sent[-1]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("batches_s", "is_sent"), [([0.6, 0.6, 0.6], True), ([2, 0.1, 0.1], False)], ids=["healthy", "outage"])
+def test_a_half_closed_client_outlasts_the_long_pipeline_of_another_unless_that_stalls(batches_s, is_sent, monkeypatch):
+    async def scenario():
+        now_s, sent = 1, []
+        for module in ("connection", "write_fence"):
+            monkeypatch.setattr(f"stretto.redis.gateway.{module}.monotonic", lambda: now_s)
+        monkeypatch.setattr("stretto.redis.gateway.connection.surely_fit", lambda commands, names: False)
+        monkeypatch.setattr("stretto.redis.gateway.batch_cost._batches", lambda commands: ([each] for each in commands))
+        gateway = Gateway(SimpleNamespace(), None, ClusterConfig(()), with_password(None))
+        monkeypatch.setattr(type(gateway.backend), "call", lambda backend, call, done: sent.append((call[-1], done)))
+        for commands in (b"SET first 1\r\n" * len(batches_s), b"SET second 1\r\n"):
+            client = gateway.new_client()
+            client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
+            client.data_received(commands)
+            await asyncio.sleep(0)
+            client.eof_received()
+        for index, batch_s in enumerate(batches_s):
+            now_s += batch_s
+            sent[index][1](encode(Answer(1, 0, 0, b"+OK\r\n")))
+        assert [commands[0][1] for commands, _ in sent] == [b"first"] * len(batches_s) + [b"second"] * is_sent
 
     asyncio.run(scenario())

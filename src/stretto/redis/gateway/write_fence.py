@@ -4,6 +4,9 @@ Most of them send the command again on a new connection, though it is not lost: 
 effect once. So until its end is known, no other command leaves, as a Redis that hangs executes none either. A command that has waited here
 for a client that has gone too is never sent. The writes of killed and paused clients are awaited in the same way.
 
+A sender that half-closes after a long pipeline looks the same, but holds the fence for seconds on a healthy cluster. So only the time
+without any progress counts as an outage.
+
 Many libraries do not wait for the reply to SUBSCRIBE either. They publish or read on another connection at once, and Redis takes commands
 as they arrive. So a call also waits for the subscriptions that have arrived before it.
 """
@@ -24,12 +27,16 @@ class WriteFence:
         self._waiting: deque[Callable[[], None]] = deque()
         self._since: float | None = None
         self._subscribing: deque[tuple[float, list[Callable[[], None]]]] = deque()  # since when, and the calls that came next
+        self._progress_at = 0.0
+        self._longest_stall_s = 0.0  # before `_progress_at`
 
     @property
-    def held_seconds(self) -> float:
-        """For how long calls have had to wait here; 0 once they have all left."""
+    def stalled_seconds(self) -> float:
+        """The longest time for which calls have had to wait here without any progress; 0 once they have all left."""
         now = monotonic()
-        return now - min(self._since or now, self._subscribing[0][0] if self._subscribing else now)
+        held_since = min(self._since or now, self._subscribing[0][0] if self._subscribing else now)
+        earlier_s = self._longest_stall_s if held_since < self._progress_at else 0.0
+        return max(earlier_s, now - max(held_since, self._progress_at))
 
     @property
     def is_holding(self) -> bool:
@@ -54,7 +61,7 @@ class WriteFence:
 
     def remove_subscription(self) -> None:
         """The oldest subscription has begun, or has failed."""
-        for send in self._subscribing[0][1]:  # it stays meanwhile, for `held_seconds`
+        for send in self._subscribing[0][1]:  # it stays meanwhile, for `stalled_seconds`
             send()
         self._subscribing.popleft()
 
@@ -69,6 +76,10 @@ class WriteFence:
         """A client has gone, or is paused, whose command may still change something."""
         self._count += 1
         self._since = self._since or monotonic()
+
+    def note_progress(self) -> None:
+        """Record that the cluster has answered a fenced command, or a batch of its pipeline."""
+        self._longest_stall_s, self._progress_at = self.stalled_seconds, monotonic()
 
     def remove(self) -> None:
         """Record that a fenced command has completed."""
