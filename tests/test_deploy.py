@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
@@ -42,6 +43,19 @@ def test_unit_and_containers_have_a_memory_limit_and_no_swap():
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))["services"]
     for member in load_config(DEPLOY / "cluster.toml").replicas:
         assert services[member.host]["mem_limit"] == services[member.host]["memswap_limit"]
+
+
+def test_unit_starts_after_the_clock_is_set():
+    [after] = re.findall(r"^After=(.*)", (DEPLOY / "stretto@.service").read_text(encoding="utf-8"), re.MULTILINE)
+    assert "time-sync.target" in after.split()
+
+
+def test_panels_by_container_also_use_the_label_that_prometheus_renames():
+    """The Prometheus Operator gives each target a label `container`, so ours arrives as `exported_container`."""
+    panels = json.loads((DEPLOY / "grafana-dashboard.json").read_text(encoding="utf-8"))["panels"]
+    targets = [target for panel in panels for target in panel["targets"] if "container" in target["expr"]]
+    assert targets
+    assert all("exported_container" in target["expr"] and "exported_container" in target["legendFormat"] for target in targets)
 
 
 def test_the_trial_in_containers(capsys: pytest.CaptureFixture[str]) -> None:
