@@ -4,13 +4,14 @@ import json
 import os
 import shlex
 import signal
+import subprocess
 
 import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 import stretto
-from forks import outcome
+from forks import STRETTO, outcome
 from stretto.apps.kv import KeyValueStore
 from stretto.cli import data_source
 from stretto.cli.main import run
@@ -30,7 +31,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import UUID
 
-from stretto import Cell, List, Map, SortedMap, SortedSet, operation
+from stretto import Cell, List, Map, SortedMap, SortedSet, Timer, Timers, operation
 from stretto.apps.kv import KeyValueStore
 
 @dataclass
@@ -47,9 +48,13 @@ class Shop(KeyValueStore):
         self.tags = SortedSet[tuple[str, int]]()
         self.files = List[str]()
         self.total = Cell[int | None](None)
+        self.reports = Timers[str](self._report)
+
+    def _report(self, name: str) -> None: ...
 
     @operation
     def fill(self) -> None:
+        self.reports["daily"] = Timer(at_ns=7_258_118_400_250_000_000, every_ns=86_400 * 10**9)
         for n in range(-1, 2_000):
             self.items[b"k %04d" % n] = b"v" * 100
             self.orders[n] = Order(Decimal("1.50"), datetime(2027, 1, 3, tzinfo=UTC), {{n: (UUID(int=1), b"\\xff", float("inf"))}})
@@ -97,6 +102,22 @@ def test_json_has_the_form_of_a_dump(home, data):
 def test_limited_list_says_how_to_go_on(data, options, go_on):
     status, _, errors = data("list", "orders", *options.split())
     assert (status, errors) == (0, f"stretto: there are more; go on with {go_on}, or see all with --limit 0\n" if go_on else "")
+
+
+def test_table_shows_the_time_of_a_timer_as_a_date(data):
+    assert "2200-01-01T00:00:00.250Z │ 1 day, 0:00:00" in data("list", "reports")[1]
+    assert rows(data("list", "reports", "--json")[1])[0]["value"]["at_ns"] == 7_258_118_400_250_000_000
+
+
+def test_json_is_utf_8_and_tables_have_escapes_in_a_latin_locale(home):
+    def output(*words):
+        environment = {**os.environ, "PYTHONIOENCODING": "latin-1"}
+        return subprocess.run(
+            [*STRETTO, "data", "list", "notes", *words], cwd=home, env=environment, capture_output=True, check=True
+        ).stdout
+
+    assert rows(output("--json").decode())[0]["value"] == AWKWARD
+    assert "é\\u6f22" in output().decode("latin-1")
 
 
 def test_large_values_are_shortened_in_a_table_and_fail_an_export(data):

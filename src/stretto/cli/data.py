@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
 from time import monotonic
 from typing import Any
 
@@ -16,10 +17,11 @@ from msgspec.structs import asdict, replace
 
 from stretto.cli.literals import encodable, key_argument, shell_word
 from stretto.cli.options import TakingDashes, json_option, source_option
-from stretto.cli.output import Progress, echo, print_rows, print_table, progress_line
+from stretto.cli.output import Progress, echo, echo_json, print_rows, print_table, progress_line
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.data_reads import Containers, GetItem, Item, ListContainers, ListItems, Page
 from stretto.core.errors import StrettoError
+from stretto.services.timers.container import Timer
 from stretto.services.values.json import to_json
 
 _DEFAULT_ROWS = 20
@@ -71,7 +73,8 @@ def list_(source: ConfigSource, container: str | None, reverse: bool, limit: int
             if as_json:
                 _print_json(container, pages, progress)
             else:
-                _print_tables(pages, progress)
+                types = {each.container: each.type for each in data.read(ListContainers(), Containers).summaries}
+                _print_tables(pages, progress, are_timers=types.get(container, "").startswith("Timers["))
         if pages.hint:
             echo(f"stretto: there are more; {pages.hint}", err=True)
 
@@ -154,7 +157,7 @@ def _print_json(container: str, pages: Iterable[Page], progress: _ListProgress) 
         progress.count(page)
         if page.items:
             progress.before_output()
-            echo("\n".join(to_json({"container": container, **_json_fields(item, page.is_set)}) for item in page.items))
+            echo_json("\n".join(to_json({"container": container, **_json_fields(item, page.is_set)}) for item in page.items))
         missing += sum(item.value is None for item in page.items)
     if missing:
         raise StrettoError(f"{missing} of the values exceeded max_result_bytes, so only the size is shown; use stretto backup dump")
@@ -169,7 +172,7 @@ def _json_fields(item: Item, is_set: bool) -> dict[str, Any]:
     return {**fields, "value": key if is_set else decode(item.value)}
 
 
-def _print_tables(pages: Iterable[Page], progress: _ListProgress) -> None:
+def _print_tables(pages: Iterable[Page], progress: _ListProgress, *, are_timers: bool) -> None:
     rows: list[dict[str, str]] = []
     for page in pages:
         progress.count(page)
@@ -177,7 +180,7 @@ def _print_tables(pages: Iterable[Page], progress: _ListProgress) -> None:
             progress.before_output()
             print_table(rows)
             rows = []
-        rows += [_cells(item, page.is_set) for item in page.items]
+        rows += [_timer_cells(item) if are_timers else _cells(item, page.is_set) for item in page.items]
     progress.before_output()
     print_table(rows)
 
@@ -190,6 +193,22 @@ def _cells(item: Item, is_set: bool) -> dict[str, str]:
         value = f"({item.value_bytes:,} bytes)" if item.value is None else repr(_plain(item.value))
         cells["value"] = value if len(value) <= _MAX_CELL_CHARACTERS else f"{value[:_MAX_CELL_CHARACTERS]}..."
     return cells
+
+
+def _timer_cells(item: Item) -> dict[str, str]:
+    timer = decode(item.value or b"", type=Timer)
+    return {
+        "key": repr(_plain(item.key)),
+        "at": _date(timer.at_ns),
+        "every": str(timedelta(microseconds=timer.every_ns // 1_000)) if timer.every_ns else "-",
+        "failures": str(timer.failures),
+        "retry": _date(timer.retry_ns) if timer.retry_ns else "-",
+    }
+
+
+def _date(time_ns: int) -> str:
+    date = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_ns // 1_000)
+    return date.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _plain(encoded: bytes) -> Any:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+from io import TextIOWrapper
 from typing import Any
 
 import click
@@ -110,6 +111,8 @@ def main() -> None:
     from stretto.runtime.system.threads import detect_failed_starts
 
     detect_failed_starts()
+    if isinstance(sys.stdout, TextIOWrapper) and sys.stdout.errors == "strict":  # users' text may not fit the locale
+        sys.stdout.reconfigure(errors="backslashreplace")
     # A user's service is found in the directory where the command is run, as with `python -m`.
     sys.path.append(os.getcwd())
     sys.exit(run(sys.argv[1:], owns_process=True))
