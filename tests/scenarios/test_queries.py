@@ -134,13 +134,13 @@ def test_a_host_can_see_which_query_runs() -> None:
     assert replica.metrics()["queries"] == queries + 1
 
 
-def test_a_large_result_comes_by_the_log() -> None:
+def test_a_large_result_needs_no_log_entry() -> None:
     cluster = Cluster("adaptive")
     before = cluster.last
     assert len(cluster.call("text", 100, reads=True)) == 100
     assert cluster.last == before
     assert len(cluster.call("text", 5_000, reads=True)) == 5_000
-    assert cluster.last != before
+    assert cluster.last == before
 
 
 @pytest.mark.parametrize("name", REPLICATED)

@@ -112,11 +112,16 @@ class ClosedLoop:
 
     def _sent(self, request: Any, calls: Sequence[partial[None]]) -> None:
         assert self._observer is not None
-        self._observer.sent(request, [call.args[1] for call in calls])
+        operations = [call.args[1] for call in calls]
+        self._observer.queries.forget(operations)
+        self._observer.sent(request, operations)
 
     def _answered(self, position: int, summary: bytes, calls: Sequence[partial[None]]) -> None:
         assert self._observer is not None
-        self._observer.queries.answered(position, summary, [call.args[1] for call in calls])
+        operations = [call.args[1] for call in calls]
+        self._observer.queries.answered(position, summary, operations)
+        if self._observer.replies is not None:
+            self._observer.replies.answered(operations)
 
     def _returned(self, machine: Machine, operation: Operation, outcome: bytes | StrettoError) -> None:
         world = self._world

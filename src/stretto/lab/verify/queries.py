@@ -52,6 +52,11 @@ class QueryObserver:
         for operation in operations:
             self._answered[id(operation)] = Answered(operation, position, summary)
 
+    def forget(self, operations: Sequence[Operation]) -> None:
+        """These calls are sent as operations. If one was answered before, its large result was lost, and that answer does not count."""
+        for operation in operations:
+            self._answered.pop(id(operation), None)
+
     def returned(self, operation: Operation) -> bool:
         """Check a call that has returned. False if it has a log entry."""
         answered = self._answered.pop(id(operation), None)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from stretto.core.errors import RequestTimeout, StrettoError
 from stretto.core.node import Address, Port
 from stretto.core.results import has_changed, size_of, stands_for
 from stretto.replication.clients.inflight import Call
-from stretto.replication.messages import GetResult, ResultReply
+from stretto.replication.messages import NO_GIVER, GetResult, Query, QueryReply, ResultReply
 from stretto.replication.rto import BYTES_A_TICK, Rto
 
 _WINDOW_BYTES = 4_194_304
@@ -33,14 +33,19 @@ class Fetch:
 
     `source`: the replica that was asked last; `attempts`: how many were asked; `missing`: how many have said that they do not have it;
     `lacking`: which have said so, as bits; `next_tick`: when the next one is asked.
+
+    For the result of a query, `holders`: the replicas that have replied with this reference; `query`: the query's number while its giver
+    is awaited, which counts as the first attempt.
     """
 
-    __slots__ = ("attempts", "calls", "lacking", "missing", "next_tick", "reference", "size", "source")
+    __slots__ = ("attempts", "calls", "holders", "lacking", "missing", "next_tick", "query", "reference", "size", "source")
 
-    def __init__(self, reference: bytes, call: Call) -> None:
+    def __init__(self, reference: bytes, call: Call, holders: Sequence[Address] = ()) -> None:
         self.reference = reference
         self.size = size_of(reference)
         self.calls = [call]
+        self.holders = holders
+        self.query: int | None = None
         self.source: Address = -1
         self.attempts = self.missing = self.lacking = self.next_tick = 0
 
@@ -74,6 +79,11 @@ class ResultFetcher:
         self._tick = self._repeated = 0
         self._avoids_until_ns = 0
 
+    @property
+    def giver(self) -> int:
+        """The value for `Query.giver`. While results queue up, no replica should send more than is asked for."""
+        return NO_GIVER if self.waiting or self._asked_bytes > _WINDOW_BYTES else self._giver
+
     def prefer(self, beside: Address | None) -> None:
         """Ask the replica beside the client first from now on, if there is one, until another has to step in."""
         if beside is not None and self._port.now_ns >= self._avoids_until_ns:
@@ -85,6 +95,7 @@ class ResultFetcher:
         self._giver %= n
         for fetch in self.fetches.values():
             fetch.missing = fetch.lacking = 0
+            fetch.holders = ()
             if fetch.attempts:
                 self._ask(fetch, self._giver)
 
@@ -94,12 +105,19 @@ class ResultFetcher:
         self.fetches, self.waiting, self._asked_bytes, self._backlog_bytes = {}, deque(), 0, 0
         return calls
 
-    def fetch(self, reference: bytes, call: Call) -> None:
-        """Fetch the result that this reference stands for, and end the call with it."""
+    def fetch(self, reference: bytes, call: Call, holders: Sequence[Address] = (), query: Query | None = None) -> None:
+        """Fetch the result that this reference stands for, and end the call with it.
+
+        `holders`: see `Fetch`. `query`: the query whose giver, if it has one, will probably send the result unasked.
+        """
         fetch = self.fetches.get(reference)
         if fetch is None:
-            self.fetches[reference] = fetch = Fetch(reference, call)
-            if self._repeated and not has_changed(reference):
+            self.fetches[reference] = fetch = Fetch(reference, call, holders)
+            if query is not None and query.giver is not None and query.giver != NO_GIVER:
+                self._asked_bytes += fetch.size
+                self._await(fetch, query.giver)
+                fetch.query = query.number
+            elif self._repeated and not has_changed(reference):
                 self._repeated -= 1
                 self.waiting.appendleft(fetch)
             else:
@@ -117,15 +135,24 @@ class ResultFetcher:
         while self.waiting and (not self._asked_bytes or self._asked_bytes + self.waiting[0].size <= _WINDOW_BYTES):
             fetch = self.waiting.popleft()
             self._asked_bytes += fetch.size
-            self._ask(fetch, self._giver)
+            self._ask(fetch, self._giver if self._giver in fetch.holders or not fetch.holders else fetch.holders[0])
 
     def _ask(self, fetch: Fetch, source: Address) -> None:
-        fetch.source = source
+        self._await(fetch, source)
+        self._port.send(source, GetResult(fetch.reference))
+
+    def _await(self, fetch: Fetch, source: Address) -> None:
+        fetch.source, fetch.query = source, None
         self._backlog_bytes -= fetch.backlog_bytes()
         fetch.attempts += 1
         self._backlog_bytes += fetch.backlog_bytes()
         fetch.next_tick = self._tick + self._rto.after(fetch.attempts, self._port.random) + fetch.size // BYTES_A_TICK
-        self._port.send(source, GetResult(fetch.reference))
+
+    def on_late_reply(self, source: Address, reply: QueryReply) -> None:
+        """Take a reply to a query that has completed. If a giver's results are not the quorum's, ask a replica that has those."""
+        for fetch in self.fetches.values():
+            if fetch.query == reply.number and fetch.source == source and fetch.reference not in reply.results:
+                self._ask(fetch, fetch.holders[0])
 
     def on_reply(self, source: Address, message: ResultReply) -> None:
         """Take a result. If the replica does not have it, ask the next one."""
@@ -185,6 +212,9 @@ class ResultFetcher:
     def snapshot(self) -> Any:
         """The fetches as plain data."""
         fetches = self.fetches.values()
-        states = [[fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick] for fetch in fetches]
+        states = [
+            [fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick, list(fetch.holders), fetch.query]
+            for fetch in fetches
+        ]
         avoids = self._port.now_ns < self._avoids_until_ns
         return [self._giver, avoids, self._repeated, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]

@@ -7,10 +7,14 @@ So a large result travels once, after a quorum has agreed on it, and as fast as 
 Replicas keep it for a while, outside the replicated state: any replica may send a result that fits
 its reference. If no replica has the result any more, an operation that changed nothing is executed
 again; any other call ends with `RequestTimeout`, even before its deadline.
+
+The results of queries come from a giver unasked (`stretto.replication.reads.queries`), and are kept
+only as its backup. So they get the memory that other results leave.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Any
 
 from stretto.core.node import RECLAIMED, Address
@@ -20,6 +24,9 @@ from stretto.replication.part import Part, Shared
 
 _KEPT_BYTES = 33_554_432
 """The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
+
+_ENTRY_BYTES = 256
+"""The memory of a kept result besides its bytes, roughly. It matters for those of queries, which may be many and short."""
 
 _MIN_RESULTS = 2
 """The number of results of each kind that stay however scarce memory is."""
@@ -34,12 +41,15 @@ class LargeResults(Part):
     `_kept`: by reference, the oldest first. Results of operations that changed something are kept apart: those cannot run again.
     `_aging`: those of them that the running timer may drop; None without a timer.
     `_expiring`: the results that go when the timer "expire" fires, even within the budget.
+    `_of_queries`: as `_kept`, for the results of queries.
     """
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self._kept: dict[bool, dict[bytes, bytes]] = {False: {}, True: {}}
         self._bytes = {False: 0, True: 0}
+        self._of_queries: OrderedDict[bytes, bytes] = OrderedDict()
+        self._query_bytes = 0
         self._limit = max(_KEPT_BYTES, 2 * shared.config.limits.max_result_bytes)
         self._aging: set[bytes] | None = None
         self._expiring: set[bytes] = set()
@@ -50,6 +60,7 @@ class LargeResults(Part):
     def take_over(self, former: LargeResults) -> None:
         """See `Part`. Clients may not have fetched the results yet."""
         self._kept, self._bytes = former._kept, former._bytes
+        self._of_queries, self._query_bytes = former._of_queries, former._query_bytes
 
     def enter_view(self) -> None:
         """See `Part`. A replay, or the epoch before, may have left a burst."""
@@ -65,6 +76,24 @@ class LargeResults(Part):
             self._drop(next(iter(self._kept[changed])))
         self.evict()
         self._watch_burst()
+
+    def keep_for_query(self, reference: bytes, result: bytes) -> None:
+        """Keep the result of a query. Only others of its kind are dropped for it, or it itself."""
+        if reference in self._of_queries:
+            return self._of_queries.move_to_end(reference)
+        self._of_queries[reference] = bytes(memoryview(result))
+        self._query_bytes += len(result) + _ENTRY_BYTES
+        return self._evict_queries()
+
+    def _evict_queries(self) -> None:
+        """Results of operations that changed nothing share their limit with those of queries."""
+        free_bytes = min(self._limit - self._bytes[False], self.memory.retention_bytes - self._bytes[False] - self._bytes[True])
+        while self._of_queries and self._query_bytes > free_bytes:
+            self._drop_of_query(next(iter(self._of_queries)))
+
+    def _drop_of_query(self, reference: bytes) -> None:
+        if (result := self._of_queries.pop(reference, None)) is not None:
+            self._query_bytes -= len(result) + _ENTRY_BYTES
 
     def _watch_burst(self) -> None:
         if self._aging is None and self._bytes[True] > self._limit and self.group.in_service:
@@ -82,17 +111,18 @@ class LargeResults(Part):
 
     def expire(self) -> None:
         """Drop the present results once no client has asked for any of them for a while. They may be copies of deleted data."""
-        self._expiring = {*self._kept[False], *self._kept[True]}
+        self._expiring = {*self._kept[False], *self._kept[True], *self._of_queries}
         if self._expiring:
             self.port.set_timer("expire", _BURST_NS)
 
     @property
     def held_bytes(self) -> int:
         """The bytes of all kept results."""
-        return self._bytes[False] + self._bytes[True]
+        return self._bytes[False] + self._bytes[True] + self._query_bytes
 
     def evict(self) -> None:
-        """Drop the oldest results beyond the retention budget. Repeatable ones go first, down to a quarter of it."""
+        """Drop the oldest results beyond the retention budget. Those of queries go first, then repeatable ones down to a quarter of it."""
+        self._evict_queries()
         budget = self.memory.retention_bytes
         for changed, min_bytes in (False, budget // 4), (True, 0):
             kept = self._kept[changed]
@@ -108,6 +138,7 @@ class LargeResults(Part):
     def _drop(self, reference: bytes) -> None:
         changed = has_changed(reference)
         self._bytes[changed] -= len(self._kept[changed].pop(reference, b""))
+        self._drop_of_query(reference)
         self._expiring.discard(reference)
         if self._aging:
             self._aging.discard(reference)
@@ -115,7 +146,7 @@ class LargeResults(Part):
     def on_get_result(self, source: Address, message: GetResult) -> None:
         """Send a client the result that it asks for."""
         reference = message.reference
-        result = self._kept[has_changed(reference)].get(reference) if is_reference(reference) else None
+        result = self._kept[has_changed(reference)].get(reference, self._of_queries.get(reference)) if is_reference(reference) else None
         if reference in self._expiring:
             self.port.set_timer("expire", _BURST_NS)
         self.group.port.send(source, ResultReply(reference, result))
@@ -124,4 +155,5 @@ class LargeResults(Part):
         return {"large_result_bytes": self.held_bytes}
 
     def snapshot(self) -> Any:
-        return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging), sorted(self._expiring)]
+        kept = map(list, (*self._kept.values(), self._of_queries))
+        return [*kept, None if self._aging is None else sorted(self._aging), sorted(self._expiring)]

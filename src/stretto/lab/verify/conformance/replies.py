@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
+from copy import deepcopy
 from typing import Any
 
+from stretto.core.results import is_reference, reference_to
 from stretto.lab.verify.conformance.rules import Rules
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.queries import text_of
@@ -21,6 +24,8 @@ class Replies:
         self.is_query = is_query
         self.is_relayed = False
         """Whether a follower has replied to the leader's relay of the query."""
+        self.references: set[bytes] = set()
+        """The references to large results in the replies to a query."""
         self.committed: Any = None
         """A reply about a committed position, if one has come. It needs no quorum."""
         self.senders: dict[tuple[int, int, bytes], tuple[set[int], set[int]]] = {}
@@ -59,10 +64,13 @@ class ReplyObserver:
         """The calls that a query has completed after a follower's reply to its relay."""
         self.reads_without_leader = 0
         """The calls that a query has completed with a quorum of followers."""
+        self.reads_by_reference = 0
+        """The calls that a query has completed with a reference to their result."""
         self._rules = rules
         self._requests: dict[tuple[int, int], Replies] = defaultdict(Replies)  # by session and number
         self._queries: dict[tuple[int, int], Replies] = defaultdict(lambda: Replies(is_query=True))  # by client and number
         self._last_query = Replies(is_query=True)
+        self._answered: dict[int, Replies] = {}  # by the `id` of the operation, as they were when its query completed
 
     def received(self, client: int, n: int, sender: int, message: Any) -> None:
         """Record a message that a client of `n` replicas is about to handle."""
@@ -81,13 +89,22 @@ class ReplyObserver:
                 self._last_query = self._queries[client, message.number]
                 self._last_query.add(n, sender, message, message.matched)
                 self._last_query.is_relayed |= message.relayed and sender != message.view % n
+                self._last_query.references.update(result for result in message.results if result is not None and is_reference(result))
 
     def check_request(self, operation: Operation, session: int, number: int) -> None:
         """Check a call that has returned a result of this request."""
         self._requests[session, number].check(operation, self._rules)
 
+    def answered(self, operations: Sequence[Operation]) -> None:
+        """The last QueryReply has completed these calls. One with a large result returns later, and later replies must not count."""
+        replies = deepcopy(self._last_query) if self._last_query.references else self._last_query
+        self._answered |= dict.fromkeys(map(id, operations), replies)
+
     def check_query(self, operation: Operation) -> None:
-        """Check a call that the last QueryReply has completed."""
-        self._last_query.check(operation, self._rules)
-        self.relayed_reads += self._last_query.is_relayed
-        self.reads_without_leader += all(leader not in senders for leader, senders in self._last_query.quorums(self._rules))
+        """Check a call that has returned the result of a query."""
+        replies = self._answered.pop(id(operation), self._last_query)
+        replies.check(operation, self._rules)
+        self.relayed_reads += replies.is_relayed
+        self.reads_without_leader += all(leader not in senders for leader, senders in replies.quorums(self._rules))
+        if replies.references and operation.result is not None:
+            self.reads_by_reference += reference_to(operation.result, False) in replies.references
