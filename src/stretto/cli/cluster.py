@@ -102,7 +102,6 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 
     Replicas that died recover from the others. With durability "disk", every replica restarts from its data.
     """
-    from stretto.catalog import user_code
     from stretto.cli.backup import backup_for
     from stretto.cli.cluster_edits import edit_warnings
     from stretto.runtime.local.cluster import LocalCluster
@@ -117,9 +116,8 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
         cluster.await_running(log)
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
-    if (code := user_code(cluster.config.service)) is not None:
-        for text in edit_warnings(cluster, code):
-            log(f"warning: {text}")
+    for text in edit_warnings(cluster):
+        log(f"warning: {text}")
     if others := cluster.with_another_durability():
         advice = f"stop them {IN_TURN}, and start each with this command"
         if cluster.config.n == 1:
@@ -153,6 +151,7 @@ def down(directory: Path) -> None:
 @json_option
 def status(directory: Path, watch: bool, as_json: bool) -> int:
     """Show what stretto status shows, and the processes. Exit status 1 unless all of them serve, and calls complete."""
+    from stretto.cli.cluster_edits import outdated_warnings
     from stretto.runtime.admin.status import ask_present_members
     from stretto.runtime.local.cluster import LocalCluster
     from stretto.runtime.local.members import with_latest_members
@@ -164,7 +163,7 @@ def status(directory: Path, watch: bool, as_json: bool) -> int:
                 return ask_present_members(present)
         return cluster.config, cluster.status() + cluster.sequencer_status()
 
-    return show(directory / FILE_NAME, ask, watch, as_json, where="pid")
+    return show(directory / FILE_NAME, ask, watch, as_json, where="pid", more_warnings=outdated_warnings)
 
 
 def _count(replicas: int, sequencers: int = 0) -> str:

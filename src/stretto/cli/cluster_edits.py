@@ -1,24 +1,50 @@
-"""The warnings of `stretto cluster up` about an edited service."""
+"""The warnings of `stretto cluster up` and `status` about an edited service."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import redirect_stdout
+from typing import Any
 
-from stretto.core.user_code import UserCode
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
 from stretto.runtime.admin.health import Seen, warned
 from stretto.runtime.local.cluster import LocalCluster
 
 
-def edit_warnings(cluster: LocalCluster, code: UserCode) -> Iterator[str]:
-    """Warn of clocks, of an edited replay, of new containers, and of replicas that run other code than `code`, that of the files."""
+def edit_warnings(cluster: LocalCluster) -> Iterator[str]:
+    """Warn of clocks, of an edited replay, of new containers, and of replicas that run other code than the files."""
     seen = Seen(cluster.config, cluster.status())
     yield from (text for kind, text in warned(seen.config, seen.members) if kind.name in ("edited_replay", "nondeterministic_service"))
     yield from sorted({status.container_warning for status in seen.replicas.values()} - {""})
-    if outdated := [index for index, status in seen.replicas.items() if status.fingerprint not in ("", code.fingerprint)]:
+    yield from outdated_warnings(seen.config, seen.members)
+
+
+def outdated_warnings(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> Iterator[str]:
+    """Warn if the service's files have been edited since some of these replicas started."""
+    seen = Seen(config, members)
+    running = {index: status.fingerprint for index, status in seen.replicas.items() if status.fingerprint}
+    if not running or (present := _fingerprint_of_files(config.service)) is None:
+        return
+    if outdated := [index for index, fingerprint in running.items() if fingerprint != present]:
         text = (
-            f"{seen.names(outdated)} still run{'s' * (len(outdated) == 1)} other code than the files of {cluster.config.service}. To load"
+            f"{seen.names(outdated)} still run{'s' * (len(outdated) == 1)} other code than the files of {config.service}. To load"
             " the edit, run stretto cluster down and up, or restart one replica at a time as in docs/how-to/change-a-service.md"
         )
         if not all(status.has_disk for status in seen.replicas.values()):
             text += ". In memory, down loses the data: to keep it, run stretto backup make FILE first, and then up --restore FILE"
         yield text
+
+
+def _fingerprint_of_files(service: str) -> str | None:
+    """The fingerprint of the files as they are now, also if they were imported earlier. None if they cannot be imported from here."""
+    from stretto.catalog import service_class
+    from stretto.services.edits.project import Project
+
+    try:
+        with redirect_stdout(sys.stderr), warnings.catch_warnings(action="ignore"):  # an import must not spoil the output of --json
+            return Project(service_class(service)).fingerprint()
+    except ConfigurationError:
+        return None

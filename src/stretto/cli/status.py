@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,6 +24,8 @@ Members = list[dict[str, Any]]
 
 Ask = Callable[[], tuple["ClusterConfig", Members]]
 """Returns the current configuration and its members' statuses. The membership may change during --watch."""
+
+Warnings = Callable[["ClusterConfig", Members], Iterable[str]]
 
 watch_option = click.option("--watch", is_flag=True, help="Refresh every second, until Ctrl-C.")
 """`watch`."""
@@ -52,8 +54,13 @@ def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     return show(source, ask, watch, as_json)
 
 
-def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str = "address") -> int:
-    """Show the members that `ask` returns, once or until Ctrl-C. Returns the exit status. `where`: the key that says where a member is."""
+def show(
+    source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str = "address", more_warnings: Warnings = lambda *_: ()
+) -> int:
+    """Show the members that `ask` returns, once or until Ctrl-C. Returns the exit status, which `more_warnings` do not change.
+
+    `where`: the key that says where a member is.
+    """
     from rich.live import Live
 
     from stretto.cli.console import Console
@@ -61,21 +68,21 @@ def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str 
 
     config, members = ask()
     if as_json:
-        print_json(_as_json(source, config, members))
+        print_json(_as_json(source, config, members, more_warnings))
         while watch:
             time.sleep(_WATCH_SECONDS)
-            print_json(_as_json(source, *ask()))
+            print_json(_as_json(source, *ask(), more_warnings))
     elif watch:
-        with Live(_drawn(config, members, where), console=Console(), auto_refresh=False) as live:
+        with Live(_drawn(config, members, where, more_warnings), console=Console(), auto_refresh=False) as live:
             while True:
                 time.sleep(_WATCH_SECONDS)
-                live.update(_drawn(*ask(), where), refresh=True)
+                live.update(_drawn(*ask(), where, more_warnings), refresh=True)
     else:
-        Console().print(_drawn(config, members, where))
+        Console().print(_drawn(config, members, where, more_warnings))
     return 0 if all(member["state"] == "running" for member in members) and is_whole(warned(config, members)) else 1
 
 
-def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
+def _as_json(source: ConfigSource, config: ClusterConfig, members: Members, more_warnings: Warnings) -> dict[str, Any]:
     from msgspec.structs import asdict
 
     from stretto.runtime.admin.cluster_versions import cluster_versions
@@ -94,14 +101,14 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> d
         "orders_by_placement": orders_by_placement(config, members),
         "slow_followers": slow_followers(config, members),
         "timers": {name: asdict(stats) for name, stats in timers_of(config, members).items()},
-        "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
+        "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers), *more_warnings(config, members)],
         "replicas": shown[: config.n],
         "sequencers": shown[config.n :],
         "observers": observers,
     }
 
 
-def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableType:
+def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: Warnings) -> RenderableType:
     """A table of the members, the share of requests that took one round trip, and the warnings."""
     from rich.console import Group
     from rich.table import Table
@@ -129,7 +136,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     lines = [Text(text, "bold red" if kind.severity == "critical" else "") for kind, text in warned(config, members)]
     observers = ask_observers(config, members)
     named += [(f"observer {observer['index']}", observer) for observer in observers]
-    lines += map(Text, observer_warnings(config, members, observers))
+    lines += map(Text, [*observer_warnings(config, members, observers), *more_warnings(config, members)])
     for name, member in named:
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))
