@@ -96,7 +96,7 @@ class ServiceInstance:
 
     def normalize(self, name: str, *, defaults_only: bool) -> None:
         """Normalize the values of a container."""
-        self.variables.copy().run(Normalizer(self.containers[name], defaults_only=defaults_only).run)
+        self.variables.copy().run(Normalizer(self.containers[name], self.context.cluster_version, defaults_only=defaults_only).run)
 
     def normalization_seconds(self) -> float:
         """See SchemaMachine."""
@@ -104,7 +104,7 @@ class ServiceInstance:
 
     @cached_property
     def _normalizers(self) -> list[Normalizer]:
-        return [*map(Normalizer, self.containers.values())]
+        return [Normalizer(container, self.context.cluster_version) for container in self.containers.values()]
 
     def snapshot(self, version: int) -> bytes:
         """Encode the version, and the contents of its containers by name."""

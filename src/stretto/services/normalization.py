@@ -33,6 +33,9 @@ from stretto.services.values.mutable import MutableType
 _SECONDS_PER_BYTE = 1e-8
 """The time to normalize small records, per byte of their memory; see `stretto bench --values`."""
 
+_GENERICS_VERSION = 5
+"""The first cluster version that fills the records within a generic class for all its arguments, and not only for the last."""
+
 _DICTS: Any = dict | getattr(builtins, "frozendict", dict)
 _COLLECTIONS: Any = _DICTS | list | tuple
 
@@ -50,19 +53,21 @@ _CLASSES: dict[type[inspect.Type], type] = {
 
 
 class Normalizer:
-    """Normalizes the values of one container. With `defaults_only`, it fills no record."""
+    """Normalizes the values of one container, by the rules of a cluster version. With `defaults_only`, it fills no record."""
 
-    def __init__(self, container: Container, *, defaults_only: bool = False) -> None:
+    def __init__(self, container: Container, cluster_version: int, *, defaults_only: bool = False) -> None:
         self._container = container
         has_values = isinstance(container, Map | List | Cell)
         records = records_in(inspect.type_info(container.state_type())) if has_values else []
         self._names = {
             _class_of(record): [field.name for field in record.fields] for record in records if not defaults_only and _needs_filling(record)
         }
-        self._nested = {
-            _class_of(record): [field.name for field in record.fields if any(map(_needs_filling, records_in(field.type)))]
-            for record in records
-        }
+        self._nested: dict[type, set[str]] = {}
+        for record in records:  # a generic class appears once for each list of arguments
+            nested = {field.name for field in record.fields if any(map(_needs_filling, records_in(field.type)))}
+            if cluster_version >= _GENERICS_VERSION:
+                nested |= self._nested.get(_class_of(record), set())
+            self._nested[_class_of(record)] = nested
         self._is_needed = bool(self._names) or not all(_has_exact_default(field) for record in records for field in record.fields)
 
     def estimate_seconds(self) -> float:
