@@ -1,6 +1,7 @@
 """An edited service on real processes: what the commands say, and what happens to the data."""
 
 import errno
+import json
 import os
 import re
 import shutil
@@ -106,6 +107,18 @@ def test_a_lossy_restore_is_refused_before_any_replica_starts(project):
     assert project.cluster.logs[0].read_bytes() == log
 
 
+@pytest.mark.parametrize(("upgrade", "warns"), [("", True), ("def upgrade(self, old): pass", False)])
+def test_a_restore_warns_if_the_code_has_no_upgrade_from_the_version_of_the_backup(project, upgrade, warns):
+    project.start("--replicas 1")
+    project.run("backup make old")
+    project.run("cluster down")
+    project.edit(f"{BOOKINGS}    version = 2\n    {upgrade}")
+    assert ("is of version 1 of App, and becomes version 2 unchanged" in project.run("cluster up --restore old")) is warns
+    project.run("backup make new")
+    project.run("cluster down")
+    assert "warning" not in project.run("cluster up --restore new")
+
+
 def test_an_edited_replay_warns_until_the_old_files_are_deleted_and_they_restore_the_data(project):
     project.start(DISK)
     project.crash()
@@ -174,8 +187,13 @@ def test_down_says_when_calls_remain_in_the_log(project, start_python):
 def test_up_and_calls_and_status_say_that_replicas_run_other_code(project):
     project.start()
     assert "warning" not in project.run("cluster up")
+    assert "other code" not in project.run("cluster status")
+    project.edit("def half an edit")
+    assert "leader" in project.run("cluster status")
     project.edit(BOOKINGS.replace("def total", "def price"))
     assert re.search("replicas 0, 1, 2 still run other code.*down loses the data", project.run("cluster up"))
+    assert "replicas 0, 1, 2 still run other code" in project.run("cluster status")
+    assert "still run other code" in json.loads(project.run("cluster status --json"))["warnings"][-1]
     assert re.search("the replicas lack App.price.*restart them", project.run("call price 1", status=1))
 
     project.edit(WITH_FEE)

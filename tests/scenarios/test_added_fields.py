@@ -12,6 +12,7 @@ from stretto.core.protocol import Backup
 from stretto.core.state_machine import FAILURE, encode
 from stretto.core.user_code import LossyEdit
 from stretto.replication.messages import CodeVersion, Upgrade
+from stretto.services.edits.service_code import ServiceCode
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_records import KINDS, edits_of, source_of, with_field
@@ -266,11 +267,111 @@ def test_new_version_stores_an_int_default_of_a_float_as_a_restart_would(sources
     cluster.assert_equal()
 
 
-def test_record_stays_readable_if_its_new_default_has_the_wrong_type(sources):
-    cluster = Cluster(sources.load(PLAIN.replace("(Row(total=0, color=Color.RED),)", "()")))
-    cluster.stop(0, 1, 2)
-    cluster.start(sources.load(with_field(PLAIN, "note: str = None").replace("(Row(total=0, color=Color.RED),)", "()")))
-    assert cluster.ask("take", 1) == OLD_ROW
+def with_unfit_default(kind):
+    """The source of a kind before and after it gains `note: str = None`. Neither has a record in `__init__`, where that would fail."""
+    source = source_of(kind).replace("(Row(total=0, color=Color.RED),)", "()")
+    return source, with_field(source, "note: str = None")
+
+
+def stopped_cluster(sources, source, cluster_version=5):
+    cluster = Cluster(sources.load(source), "unreplicated", cluster_version)
+    cluster.stop(0)
+    return cluster
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "frozen dataclass", "typed dict"])
+def test_default_of_the_wrong_type_is_allowed_if_it_is_not_stored(sources, kind):
+    source, edited = with_unfit_default(kind)
+    cluster = stopped_cluster(sources, source)
+    for _ in range(2):
+        cluster.start(sources.load(edited))
+        assert cluster.ask("take", 1) == OLD_ROW
+        cluster.stop(0)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("cluster_version", [5, 3])
+@pytest.mark.parametrize("kind", ["model", "struct", "frozen struct", "array_like struct", "named tuple", "dataclass with slots", "attrs"])
+def test_default_that_would_make_records_unreadable_is_refused(sources, kind, cluster_version):
+    source, edited = with_unfit_default(kind)
+    cluster = stopped_cluster(sources, source, cluster_version)
+    records = list(cluster.ports[0].records)
+    with pytest.raises(LossyEdit, match=r"unreadable: the default of Row\.note does not fit its type .* widen the type"):
+        cluster.start(sources.load(with_field(edited, "weight: float = 0")))
+    assert cluster.ports[0].records == records
+    cluster.start(sources.load(edited.replace("str = None", "str | None = None")))
+    assert cluster.ask("has", 1)
+
+
+@pytest.mark.parametrize("field", ['size: Literal["S"] = "M"', "code: Annotated[str, msgspec.Meta(min_length=1)] = ''", "other: Color = 9"])
+def test_default_outside_the_values_of_its_type_is_refused(sources, field):
+    source = "from typing import Annotated, Literal\n" + with_unfit_default("struct")[0]
+    with pytest.raises(LossyEdit, match="does not fit its type"):
+        stopped_cluster(sources, source).start(sources.load(with_field(source, field)))
+
+
+@pytest.mark.parametrize("kind", ["model", "named tuple"])
+def test_wider_type_recovers_the_records_that_an_earlier_release_made_unreadable(sources, monkeypatch, kind):
+    source, edited = with_unfit_default(kind)
+    cluster = stopped_cluster(sources, source, 4)
+    with monkeypatch.context() as patch:
+        patch.setattr(ServiceCode, "default_check", lambda *_: None)
+        cluster.start(sources.load(edited))
+        cluster.stop(0)
+    with pytest.raises(msgspec.DecodeError, match="Expected `str`"):
+        cluster.start(cluster.service)
+    cluster.start(sources.load(edited.replace("str = None", "str | None = None")))
+    assert cluster.ask("has", 1)
+    cluster.assert_equal()
+
+
+@pytest.mark.parametrize(
+    ("kind", "upgrade", "cluster_version", "version"),
+    [
+        ("model", "pass", 5, 1),
+        ("frozen struct", "pass", 5, 1),
+        ("model", "pass", 4, 2),
+        ("dataclass", "pass", 5, 2),
+        ("model", "self.rows[1] = Row(total=1, color=Color.RED, note=''); self.boxes.clear()", 5, 2),
+    ],
+)
+def test_upgrade_that_leaves_unreadable_records_fails_from_version_5_on(sources, kind, upgrade, cluster_version, version):
+    source, edited = with_unfit_default(kind)
+    cluster = stopped_cluster(sources, source, cluster_version)
+    options = f"version, previous = 2, edited_v1.App\n    def upgrade(self, old): {upgrade}"
+    cluster.start(sources.load("import edited_v1\n" + edited.replace("# options", options), {"edited_v1.py": source}))
+    cluster.run(1_500 * MS)
+    assert cluster.replicas[0].state.configuration.version == version
+    if version == 1:
+        (reason,) = [details["reason"] for _, event, details in cluster.reports if event == "upgrade failed"]
+        assert "the default of Row.note does not fit its type" in reason
+        assert "widen the type" in reason
+        assert cluster.ask("take", 1)["total"] == 1
+
+
+GENERIC = """
+from typing import Generic, TypeVar
+T = TypeVar("T")
+
+@dataclass
+class Page(Generic[T]):
+    items: list[T]
+
+class Box(Struct):"""
+
+
+@pytest.mark.parametrize(("cluster_version", "filled"), [(5, 2), (4, 1)])
+def test_records_in_a_generic_class_with_two_arguments_are_normalized_from_version_5_on(sources, cluster_version, filled):
+    containers = (
+        "self.left = Cell[tuple[Page[Row], Page[int]]]((Page([Row(7, Color.RED)]), Page([1])))\n"
+        "        self.right = Cell[tuple[Page[int], Page[Row]]]((Page([1]), Page([Row(7, Color.RED)])))"
+    )
+    source = PLAIN.replace("class Box(Struct):", GENERIC).replace("# containers", containers)
+    cluster = stopped_cluster(sources, source, cluster_version)
+    cluster.start(sources.load(with_field(source, 'note: str = ""')))
+    assert cluster.ask("has", 1)
+    _, state = msgspec.msgpack.decode(cluster.replicas[0].state.machine.snapshot())
+    assert str([state["left"], state["right"]]).count("note") == filled
 
 
 @pytest.mark.parametrize(

@@ -209,7 +209,7 @@ def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
 def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = lambda text: None) -> Backup:
     """Read a backup, and check that this configuration can restore it. Raises ConfigurationError.
 
-    If the restore executes calls, `warn` gets a warning, and so does the operator in the backup's description.
+    `warn` gets each warning about the restore, and so does the operator in the backup's description.
     """
     from functools import reduce
     from hashlib import blake2b
@@ -235,18 +235,35 @@ def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = 
         description += (
             f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
         )
+    code = user_code(config.service)
     try:
-        calls = _count_calls(refusing_losses(user_code(config.service), read_records(file, types)))
+        calls = _count_calls(refusing_losses(code, read_records(file, types)))
     except LossyEdit as error:
         raise ConfigurationError(str(error), file=file) from None
+    warnings = [] if code is None else [code.restore_warning(_stored_version(read_records(file, types)))]
     if calls:
-        warning = (
+        warnings.append(
             f"the restore executes {calls:,} logged call{'' if calls == 1 else 's'} again, with effects that may differ if another"
             " release made the backup; see 'Calls that replay differently' in docs/upgrading-older.md"
         )
+    for warning in filter(None, warnings):
         warn(warning)
         description += f"; warning: {warning}"
     return Backup(name, bytes.fromhex(header.life), read_records(file, types, header), description)
+
+
+def _stored_version(records: Iterable[Message]) -> int:
+    """The service's version in the last checkpoint; 1 if the records are a whole log."""
+    from stretto.replication.messages import StoredChunk
+    from stretto.replication.rsm.checkpoint import Assembly
+
+    version, first_segment = 1, None
+    for chunk in (record for record in records if isinstance(record, StoredChunk)):
+        if not chunk.place:
+            first_segment = Assembly()
+        if first_segment is not None and (segment := first_segment.add(chunk.data, chunk.following)):
+            version, first_segment = version if segment.head is None else segment.head.configuration.version, None
+    return version
 
 
 def _count_calls(records: Iterable[Message]) -> int:

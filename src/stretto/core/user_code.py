@@ -10,6 +10,12 @@ import msgspec
 
 from stretto.core.node import Replica
 
+UNFIT_DEFAULT_REMEDY = (
+    "If this is that code, a field was added with a default of another type, as in `note: str = None`: widen its type, as to `str | None`,"
+    " and start all replicas with that"
+)
+"""For a state that its own code cannot load. Releases before 0.6 accepted such a default, and stored it."""
+
 
 class LossyEdit(msgspec.DecodeError):
     """The present code would lose or misread stored data. The text includes the remedies."""
@@ -48,6 +54,14 @@ class UserCode(ABC):
     @abstractmethod
     def container_warning(self, layout: bytes) -> str:
         """A warning of the containers that a stored layout lacks; empty if there are none, or if an `upgrade` will run."""
+
+    @abstractmethod
+    def restore_warning(self, version: int) -> str:
+        """A warning if a state of this version would gain a later one without any `upgrade` or `previous`; else empty."""
+
+    @abstractmethod
+    def default_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        """As `loss_check`, for stored records that a new default would make unreadable. No operator can accept that."""
 
     @abstractmethod
     def factory_check(self, layout: bytes) -> Callable[[bytes], None] | None:

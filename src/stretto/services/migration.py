@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
+from types import GenericAlias
 from typing import Any, cast, get_args, get_origin
 
 import msgspec
@@ -31,6 +32,7 @@ from stretto.services.sizes import memory_of
 from stretto.services.timers.container import Timers
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import ValueType, decoder
+from stretto.services.values.defaults import REMEDY, doubtful_defaults
 from stretto.services.values.evolution import (
     check_new_fields,
     check_same_meaning,
@@ -45,10 +47,13 @@ from stretto.services.versions import has, run_upgrades, upgrades_of
 keep_whole(__name__)
 
 _CHUNK_BYTES = 1 << 20
-"""How much of a moved container is copied at a time, if `upgrade` reads it from the old service."""
+"""How much of a container is read at a time, to copy it for `upgrade` or to check it."""
 
 _CONVERTED_AT_ONCE = 64
 """The number of a map's values that are encoded together."""
+
+_DEFAULTS_VERSION = 5
+"""The first cluster version at which an upgrade fails if it leaves records with a default that does not fit its field."""
 
 _MAP_COPIES, _WHOLE_COPIES, _UPGRADE_COPIES = 1.5, 3.0, 2.0
 """The memory of a step, in copies of a container: if its values are converted, and may gain fields; if it is encoded and decoded whole;
@@ -172,6 +177,7 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
     version = new.versions[0]
     targets = new.containers_of(version)
     copies = {}  # what `upgrade` gets in place of old containers that have moved, or cannot be iterated
+    doubtful = {}  # by converted container, the fields whose new defaults may not fit
     undo.callback(new.reset)
     for name, source in old.containers_of(old.versions[-1]).items():
         target = targets.get(name)
@@ -184,6 +190,8 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
             new.variables.copy().run(_convert, source, target, f"{new.name}.{name}")
             if new.context.cluster_version >= SCHEMA_VERSION:  # else a replica that loads these values would convert their defaults
                 new.normalize(name, defaults_only=True)
+            if new.context.cluster_version >= _DEFAULTS_VERSION:
+                doubtful[name] = doubtful_defaults(target.state_type())
         if _is_plain_map(source):
             copies[name] = partial(_copy_unmoved, old, name)
     undo.callback(_undo_journal, new.context.journal)
@@ -196,6 +204,19 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
     finally:
         old.context.lazy_attributes = {}
         old.show(old.versions[-1])
+    for name, fields in doubtful.items():  # only now, since `upgrade` may have replaced the defaults
+        if fields:
+            new.variables.copy().run(_check_readable, targets[name], f"{new.name}.{name}", fields)
+
+
+def _check_readable(container: Container, where: str, fields: set[str]) -> None:
+    """Raise TypeError if a checkpoint of this container could not be loaded, because of the default of one of these fields."""
+    decode = decoder(GenericAlias(tuple, (int, GenericAlias(list, GenericAlias(tuple, (str, container.state_type()))))))
+    try:
+        for chunk in _chunks(ServicePast(1, {where: container})):
+            decode(chunk)
+    except msgspec.DecodeError:
+        raise TypeError(f"{where}: the default of {' or '.join(sorted(fields))} does not fit its type; {REMEDY}") from None
 
 
 def _kind(container: Container) -> type:
@@ -287,9 +308,14 @@ def _copy_moved(old: ServiceInstance, name: str, past: ServicePast, journal: Jou
     copy = _new_copy(old, name)
     refill = ServiceRefill({name: copy}, check=lambda version, names: None, finished=lambda version: None)
     past.note(journal[::-1])
+    for chunk in _chunks(past):
+        refill.add(chunk)
+    return copy
+
+
+def _chunks(past: ServicePast) -> Iterator[bytes]:
     cursor: bytes | None = b""
     while cursor is not None:
         chunk, cursor = past.read(cursor, _CHUNK_BYTES)
         if chunk:
-            refill.add(chunk)
-    return copy
+            yield chunk

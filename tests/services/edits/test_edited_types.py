@@ -92,6 +92,16 @@ def test_a_certain_loss_is_refused(old, value, new, loss):
         load(machine(List[old], [value]), machine(List[new]))
 
 
+@pytest.mark.parametrize(
+    ("old", "value", "new"),
+    [(Pair, Pair(1, 2), NamedTuple("Pair", [("a", int)])), (Row, Row("x", "y"), struct("a", forbid_unknown_fields=True))],
+)
+def test_no_consent_is_offered_if_the_new_type_rejects_the_lost_field(old, value, new):
+    with pytest.raises(LossyEdit, match=r"\.b would be lost.*undo the edit") as refusal:
+        load(machine(List[old], [value]), machine(List[new]))
+    assert "STRETTO_ACCEPT_EDIT" not in str(refusal.value)
+
+
 HARMLESS = {
     "added and reordered fields": (Row, Row("x", "y"), data("c", "b", "a", name="Renamed")),
     "renamed with an alias": (Row, Row("x", "y"), struct("a", "c", rename={"c": "b"})),
@@ -119,7 +129,8 @@ def test_an_edit_that_loses_no_stored_value_is_allowed(old, value, new):
 
 
 def test_an_added_field_needs_no_pass_over_the_data():
-    assert machine(List[data("a", "b", "c")]).user_code.loss_check(machine(List[Row]).user_code.layout(1)) is None
+    code, layout = machine(List[data("a", "b", "c")]).user_code, machine(List[Row]).user_code.layout(1)
+    assert (code.loss_check(layout), code.default_check(layout)) == (None, None)
 
 
 @pytest.mark.parametrize("values", [[2, 1], [1, 1]])

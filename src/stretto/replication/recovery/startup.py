@@ -38,6 +38,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.incarnations import FIRST, RANDOM_BITS, UNATTENDED, new_incarnation, start_number, with_cluster_version
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Backup, Start
+from stretto.core.user_code import UNFIT_DEFAULT_REMEDY
 from stretto.replication.group import HAS_STATE, Status
 from stretto.replication.messages import Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover
 from stretto.replication.part import Part, Shared
@@ -294,7 +295,9 @@ class Startup(Part):
             if self.backup is not None and not self.state.log.last:  # else it has copied that state from the others before a restart
                 self.state.begin_with(self.backup.life, self.backup.records)
         except msgspec.DecodeError as error:
-            self.port.stop(f"the backup does not fit this service ({error}): run the code of the cluster that was backed up")
+            self.port.stop(
+                f"the backup does not fit this service ({error}): run the code of the cluster that was backed up. {UNFIT_DEFAULT_REMEDY}"
+            )
         except ConfigurationError as error:
             self.port.stop(f"cannot bootstrap the cluster without its backup: {error}")
         else:

@@ -16,7 +16,7 @@ class LayoutCheck:
 
     def __init__(self, code: UserCode) -> None:
         self._code = code
-        self._check: Callable[[bytes], None] | None = None
+        self._checks: list[Callable[[bytes], None]] = []
         self._factory_check: Callable[[bytes], None] | None = None
         self._assembly = Assembly()
         self.layout = b""
@@ -28,13 +28,14 @@ class LayoutCheck:
         """Raises LossyEdit, or another msgspec.DecodeError if the chunk is malformed."""
         if not chunk.place:
             self.layout = chunk.layout
-            self._check, self._assembly = self._code.loss_check(chunk.layout), Assembly()
+            self._checks = [*filter(None, (self._code.loss_check(chunk.layout), self._code.default_check(chunk.layout)))]
+            self._assembly = Assembly()
             self.added_fields = self._code.added_fields(chunk.layout)
             self._factory_check = self._code.factory_check(chunk.layout) if self.added_fields else None
-        if (self._check or self._factory_check) and (segment := self._assembly.add(chunk.data, chunk.following)):
+        if (self._checks or self._factory_check) and (segment := self._assembly.add(chunk.data, chunk.following)):
             if segment.head is not None and segment.head.configuration.cluster_version < SCHEMA_VERSION:
                 self._factory_check = None  # release 0.4 accepts such an edit
-            for check in (self._check, self._factory_check):
+            for check in (*self._checks, self._factory_check):
                 if check is not None and segment.machine:
                     check(segment.machine)
 

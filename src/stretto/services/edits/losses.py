@@ -18,7 +18,7 @@ from stretto.services.values.models import dec_hook
 _FACTORY_CALLS = 32
 """How often a default factory is tried: enough for a clock with microseconds to advance."""
 
-_decode_chunk = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
+decode_chunk = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
 
 
 class _Change(NamedTuple):
@@ -47,7 +47,7 @@ class LossFinder:
 
     def find(self, chunk: bytes) -> str | None:
         """Describe the first loss in a chunk; see `stretto.services.chunks`."""
-        for name, part in _decode_chunk(chunk)[1]:
+        for name, part in decode_chunk(chunk)[1]:
             if name in self._types and (loss := self._loss_in(msgspec.msgpack.decode(part), *self._types[name])):
                 return f"in the container {name}, {loss}"
             if name in self._last_items:

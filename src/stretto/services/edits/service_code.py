@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -15,10 +16,12 @@ from stretto.core.user_code import LossyEdit, UserCode
 from stretto.services.definition import Service
 from stretto.services.edits.clock_scan import clock_warnings
 from stretto.services.edits.layout import Layout, layout_of
-from stretto.services.edits.losses import LossFinder, VaryingDefaultFinder
+from stretto.services.edits.losses import LossFinder, VaryingDefaultFinder, decode_chunk
 from stretto.services.edits.project import Project
 from stretto.services.instance import ServiceInstance
 from stretto.services.undo_log import Container
+from stretto.services.values.defaults import REMEDY, doubtful_defaults
+from stretto.services.values.encoding import decoder, encode_value
 from stretto.services.versions import code_version, tag_of, upgrades_of
 
 ACCEPT_EDIT = "STRETTO_ACCEPT_EDIT"
@@ -91,18 +94,58 @@ class ServiceCode(UserCode):
             f" must reflect that data, as an index does, fill them in `upgrade` and write version = {version + 1}"
         )
 
+    def restore_warning(self, version: int) -> str:
+        instance = next((each for each in self._instances if version in each.versions), None)
+        if instance is None or version == (last := instance.versions[-1]):
+            return ""
+        if upgrades_of(type(instance.service), version, last).keys() - {Service.upgrade}:
+            return ""
+        return (
+            f"the backup is of version {version} of {instance.name}, and becomes version {last} unchanged, since this code has no"
+            " `upgrade` or `previous` for that step. If an earlier edition had one, restore with that edition, or the data is misread"
+        )
+
     def loss_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         return self._check_with(
             self._finder(LossFinder, layout),
-            "would lose data: {}. The data is intact. To keep it, undo the edit, or convert the data in a new `version` with `previous`."
-            " To accept the loss",
+            "would lose data: {}. The data is intact. To keep it, undo the edit, or convert the data in a new `version` with `previous`",
+            "To accept the loss",
         )
+
+    def default_check(self, layout: bytes) -> Callable[[bytes], None] | None:
+        if not (added := self.added_fields(layout)):
+            return None
+        containers = self._containers_of(_decode_layout(layout).version)
+        doubtful = {name: sorted(doubtful_defaults(each.state_type()).intersection(added)) for name, each in containers.items()}
+        trials = {name: (decoder(containers[name].state_type()), fields) for name, fields in doubtful.items() if fields}
+        return partial(self._try_defaults, trials) if trials else None
+
+    def _try_defaults(self, trials: dict[str, tuple[Callable[[Any], Any], list[str]]], chunk: bytes) -> None:
+        """Raise LossyEdit if the next checkpoint of these values could not be loaded. `trials`: by container, its decoder and fields."""
+        for name, part in decode_chunk(chunk)[1]:
+            if name not in trials:
+                continue
+            decode, fields = trials[name]
+            try:
+                values = decode(part)
+            except (msgspec.DecodeError, RecursionError):  # the load judges it
+                continue
+            try:
+                decode(encode_value(values))
+            except RecursionError:
+                continue
+            except (msgspec.DecodeError, TypeError, OverflowError) as error:
+                raise LossyEdit(
+                    f"an edit of {self._class.__name__} would make the records in the container {name} unreadable: the default of"
+                    f" {' or '.join(fields)} does not fit its type ({error}). The data is intact; {REMEDY}"
+                ) from None
 
     def factory_check(self, layout: bytes) -> Callable[[bytes], None] | None:
         return self._check_with(
             self._finder(VaryingDefaultFinder, layout),
             "would make replicas differ: {}, whose default_factory gives another value each time. The data is intact. Give the field a"
-            " constant default, and set other values in an operation. If this is the only replica",
+            " constant default, and set other values in an operation",
+            "If this is the only replica",
         )
 
     def _finder(self, kind: type[LossFinder], layout: bytes) -> LossFinder | None:
@@ -115,13 +158,28 @@ class ServiceCode(UserCode):
         except (msgspec.DecodeError, UnicodeDecodeError, IndexError, RecursionError):  # a missing or malformed layout proves no loss
             return None
 
-    def _check_with(self, finder: LossFinder | None, template: str) -> Callable[[bytes], None] | None:
-        return None if self.accepts_loss or finder is None or not finder.is_needed else partial(self._check, finder, template)
+    def _check_with(self, finder: LossFinder | None, template: str, condition: str) -> Callable[[bytes], None] | None:
+        """`template` describes the refusal, and `condition` says when to override it."""
+        return None if self.accepts_loss or finder is None or not finder.is_needed else partial(self._check, finder, template, condition)
 
-    def _check(self, finder: LossFinder, template: str, chunk: bytes) -> None:
+    def _check(self, finder: LossFinder, template: str, condition: str, chunk: bytes) -> None:
         try:
             loss = finder.find(chunk)
         except (msgspec.DecodeError, UnicodeDecodeError, IndexError, TypeError, RecursionError):  # the containers' decoders judge it
             return
         if loss is not None:
-            raise LossyEdit(f"an edit of {self._class.__name__} {template.format(loss)}, start once with {ACCEPT_EDIT}={self.fingerprint}")
+            override = f". {condition}, start once with {ACCEPT_EDIT}={self.fingerprint}" if self._can_decode(chunk) else ""
+            raise LossyEdit(f"an edit of {self._class.__name__} {template.format(loss)}{override}")
+
+    def _can_decode(self, chunk: bytes) -> bool:
+        """Whether a start could go on after a loss. A named tuple, for example, rejects surplus fields instead of dropping them."""
+        version, parts = decode_chunk(chunk)
+        containers = self._containers_of(version)
+        try:
+            for name, part in parts:
+                decoder(containers[name].state_type())(part)
+        except (msgspec.DecodeError, KeyError):
+            return False
+        except RecursionError:  # the load has a deeper stack
+            pass
+        return True
