@@ -104,7 +104,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a replica uses more than 70% of its memory limit; delete data, or raise the limit."
+          summary: "{{ $labels.job }}: a replica uses more than 70% of its memory limit, or half of the machine without one; free or add memory."
       - alert: StrettoSlowSync
         expr: max by (job) (stretto_warning{kind="slow_sync"}) > 0
         for: 1m

@@ -51,3 +51,16 @@ class LimitedPort(Protocol):
 def budget_of(port: Port) -> MemoryBudget:
     """The budget of a `LimitedPort`; an unlimited one for any other port."""
     return getattr(port, "memory", None) or MemoryBudget()
+
+
+def unlimited_memory_warning(rss_bytes: int, limit_bytes: int, machine_bytes: int) -> str:
+    """The text that follows a replica's name if it has over half of its machine's memory, and no effective limit; otherwise empty.
+
+    0 stands for no limit, and for an unknown machine.
+    """
+    if not 0 < machine_bytes < 2 * rss_bytes or 0 < limit_bytes <= machine_bytes:
+        return ""
+    return (
+        f"uses {rss_bytes / machine_bytes:.0%} of its machine's memory ({rss_bytes / 1e6:,.0f} of {machine_bytes / 1e6:,.0f} MB) and has no"
+        " effective limit, so the kernel may kill it before any alarm; delete data, or set a memory limit"
+    )

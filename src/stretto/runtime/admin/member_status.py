@@ -224,6 +224,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """Its tightest memory limit; 0 if there is none."""
     memory_used_bytes: _Count = 0
     """The memory that counts against that limit."""
+    machine_memory_bytes: _Count = 0
+    """The physical memory of a replica's machine."""
     memory_alarm: bool = False
     """Whether operations that grow the state are refused."""
 
