@@ -96,7 +96,7 @@ class TimerIndex:
 
 
 class Timers(SortedMap[K, Timer], Generic[K]):
-    """A SortedMap of timers. When one is due, the cluster calls `method(key)` as an operation: exactly once, and never early.
+    """A SortedMap of timers. When one is due, the cluster calls `method(key)` as an operation, exactly once.
 
         self.closings = Timers[int](self._close)       # in __init__
         self.closings.start(lot, 60)                   # sets or replaces a timer
@@ -105,6 +105,8 @@ class Timers(SortedMap[K, Timer], Generic[K]):
 
     `method` is a method of the same service that takes a key. When it begins, its timer is gone, or has moved to its next period after
     `now_ns`. If it raises anything, all that is undone, and it is called again later. A key has at most 512 encoded bytes.
+
+    A timer is never early by `now_ns`. That follows real time only while the replicas' wall clocks are right.
     """
 
     __slots__ = ("_function", "_index")
@@ -131,7 +133,8 @@ class Timers(SortedMap[K, Timer], Generic[K]):
     def start(self, key: K, seconds: float, every: float | None = None) -> None:
         """Set or replace the timer of `key`. It is due `seconds` after `now_ns`, and then every `every` seconds, if given.
 
-        Raises RuntimeError outside an operation or `upgrade`, and ValueError for a period below 0.01.
+        Raises RuntimeError outside an operation or `upgrade`, and ValueError for a period below 0.01. In `restored` it counts from the
+        time of the backup, and a warning is logged.
         """
         context = self._service_context()
         if context is None or context.time_ns is None:
