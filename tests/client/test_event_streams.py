@@ -7,9 +7,10 @@ import pytest
 
 from stretto.client.streams import Cursor, Streams
 from stretto.core.config import ClusterConfig, Member
-from stretto.replication.messages import Waiting
+from stretto.replication.messages import GetTime, Subscribe, TimeReply, Waiting
 from stretto.replication.reads.events import Events
 from stretto.testing import RecordingPort
+from support.clocks import MS, ClockPort
 
 CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3)))
 STEP_NS = 20_000_000
@@ -170,3 +171,20 @@ def test_contradictory_entries_do_not_raise():
     world.run(1)
     world.deliver(3, 0, Waiting(()))
     assert world.replicas[0].snapshot()[-1] == []
+
+
+def test_a_client_finds_the_replica_beside_it_while_it_has_subscriptions():
+    port, cursor = ClockPort(3), Cursor(frozenset(), 5, b"life", list, bool, pytest.fail)
+    streams = Streams(port, lambda: CONFIG)
+    streams.add(cursor)
+    pings = {replica: message for replica, message in port.take_sent() if isinstance(message, GetTime)}
+    for replica, delay_ms in (2, 1), (0, 19), (1, 0):
+        port.advance(delay_ms * MS)
+        streams.on_message(replica, TimeReply(pings[replica].sent_ns, 0))
+    for _ in range(3):
+        streams.on_timer("ask 0")
+        assert 2 in {replica for replica, message in port.take_sent() if isinstance(message, Subscribe)}
+    streams.remove(cursor)
+    del port.timers["ping"]
+    streams.on_timer("ping")
+    assert (port.sent, port.timers) == ([], {})

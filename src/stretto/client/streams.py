@@ -18,7 +18,8 @@ from stretto.core.errors import EventsMissed, StrettoError
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
 from stretto.replication.clients.subscriber import Subscriber
-from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe, WaitingReply
+from stretto.replication.clocks.distances import Distances
+from stretto.replication.messages import GetTime, MadeEvents, NewEpoch, Published, Subscribe, TimeReply, WaitingReply
 from stretto.replication.reads.wait_queues import WaitQueueClient
 
 _MAX_TOPIC_BYTES = 1_000
@@ -26,6 +27,9 @@ _MAX_TOPIC_BYTES = 1_000
 
 _MERGE_INTERVAL = 7
 """The interval of merges, as a multiple of `client_retransmit_ms`. It is out of step with the streams' requests, which prevent a merge."""
+
+_FIRST_PING_NS, _MAX_PING_NS = 100_000_000, 10_000_000_000
+"""The time between two measurements of the round trips: at first, and at most. It doubles, since early samples may be too long."""
 
 Batch: TypeAlias = Sequence[tuple[int, MadeEvents]]
 
@@ -80,6 +84,8 @@ class Streams:
         self._stream_of: dict[Cursor, _Stream] = {}
         self._free_ids: list[int] = []  # reused, since hosts keep a timer for each, and replicas a request
         self._is_merge_due = False
+        self._distances = Distances(config().n)
+        self._ping_ns = 0  # the delay of the timer "ping"; 0 while it is not set
 
     def add(self, cursor: Cursor) -> None:
         """Start or resume fetching events for a cursor."""
@@ -104,6 +110,8 @@ class Streams:
         return cursor.after if stream is None or stream.subscriber.after is None else max(cursor.after or 0, stream.subscriber.after)
 
     def _open(self, cursors: list[Cursor], after: int | None, source: Address | None) -> None:
+        if not self._ping_ns:
+            self._ping()
         stream_id = self._free_ids.pop() if self._free_ids else len(self._streams)
         subscriber = Subscriber(
             cast(Port, _StreamPort(self._port, stream_id)),
@@ -115,11 +123,20 @@ class Streams:
             lambda batch: self._on_events(stream, batch),
             lambda error: self._on_end(stream, error),
             source,
+            lambda: self._distances.beside,
         )
         stream: _Stream = _Stream(stream_id, subscriber, cursors)
         self._streams[stream_id] = stream
         self._stream_of |= dict.fromkeys(cursors, stream)
         self._schedule_merge()
+
+    def _ping(self) -> None:
+        """Measure the round trips, to find the replica beside us. A program that only subscribes has no client that knows them."""
+        if (n := self._config().n) > 1 and self._port.wall_ns is not None:
+            for replica in range(n):
+                self._port.send(replica, GetTime(self._port.boot_ns))
+            self._ping_ns = min(2 * self._ping_ns or _FIRST_PING_NS, _MAX_PING_NS)
+            self._port.set_timer("ping", self._ping_ns)
 
     def _close(self, stream: _Stream) -> list[Cursor]:
         """Returns the cursors that it had. A second call does nothing."""
@@ -174,6 +191,8 @@ class Streams:
         """Pass a reply to its stream, or to the wait queues."""
         if type(message) is Published and message.stream in self._streams:
             self._streams[message.stream].subscriber.on_message(source, message)
+        elif type(message) is TimeReply and source < self._config().n:
+            self._distances.add(source, self._port.boot_ns - message.sent_ns)
         elif type(message) is WaitingReply:
             self.wait_queues.on_reply(source, message)
         elif type(message) is NewEpoch and source < self._config().n:
@@ -185,6 +204,10 @@ class Streams:
         """Pass a timer to its owner."""
         if name == "merge":
             self._merge()
+        elif name == "ping" and self._streams:
+            self._ping()
+        elif name == "ping":
+            self._ping_ns = 0
         elif name == "waiting":
             self.wait_queues.on_timer()
         else:
@@ -194,6 +217,7 @@ class Streams:
 
     def follow(self, membership: Membership) -> None:
         self.wait_queues.resize(len(membership.replicas))
+        self._distances = Distances(len(membership.replicas))
         for stream in self._streams.values():
             stream.subscriber.follow(membership)
 

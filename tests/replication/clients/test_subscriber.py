@@ -197,3 +197,57 @@ def test_a_subscriber_leaves_a_partitioned_replica_when_others_have_dropped_the_
             port.advance(port.timers.pop("ask") - port.now_ns)
             node.on_timer("ask")
     assert subscription.ends == ends
+
+
+class Beside:
+    """A subscriber beside replica 1 that wants what comes after this position. Replica 0 leads."""
+
+    def __init__(self, after=5):
+        config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3)))
+        self.port, self.heard = RecordingPort(99), []
+        self.node = Subscriber(self.port, config, (), after, b"life", list, self._take, pytest.fail, 0, lambda: 1)
+
+    def _take(self, events):
+        self.heard += [position for position, _ in events]
+        return True
+
+    def asked(self):
+        return dict(self.port.take_sent())
+
+    def reply(self, replica, request, *positions, cluster_id=b"life"):
+        events = tuple((position, TEA) for position in positions)
+        self.node.on_message(replica, Published(request.number, cluster_id, 0, max(positions, default=request.after or 5), events))
+
+
+@pytest.mark.parametrize(("first", "second"), [(0, 1), (1, 0)])
+def test_each_event_is_taken_once_from_the_leader_or_the_replica_beside(first, second):
+    subscriber = Beside()
+    requests = subscriber.asked()
+    subscriber.reply(first, requests[first], 6, 7)
+    assert subscriber.heard == [6, 7]
+    subscriber.reply(second, requests[second], 6, 7, 8)
+    assert subscriber.heard == [6, 7, 8]
+    assert subscriber.asked()[1].after == 8
+
+
+def test_a_distant_leader_gets_one_request_a_round_trip_and_its_late_replies_repeat_nothing():
+    subscriber = Beside()
+    to_leader, request = subscriber.asked().values()
+    for position in 6, 7, 8:
+        subscriber.reply(1, request, position)
+        ((replica, request),) = subscriber.asked().items()
+        assert (replica, request.after) == (1, position)
+    subscriber.reply(0, to_leader)
+    subscriber.reply(0, to_leader, 6)
+    assert subscriber.heard == [6, 7, 8]
+    assert subscriber.asked()[0].after == 8
+
+
+def test_events_from_beside_do_not_count_if_they_may_follow_a_gap_or_are_of_another_cluster():
+    """A late copy of a request without a position is answered from a later one."""
+    subscriber = Beside(after=None)
+    ((_, first),) = subscriber.asked().items()
+    subscriber.reply(0, first)
+    subscriber.reply(1, first, 9)
+    subscriber.reply(1, subscriber.asked()[1], 9, cluster_id=b"other")
+    assert subscriber.heard == []

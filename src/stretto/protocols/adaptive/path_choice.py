@@ -67,7 +67,7 @@ class PathChoice(Part):
         self.reordering.check_load(self.port.now_ns)
         self.response_times.decide(self.detector.unresponsive)
         self.by_placement = (
-            self._is_automatic and self._spans_zones and self.placement.needs_slow_path(self._load(), self.clock.distances.majority_ns)
+            self._is_automatic and self.spans_zones and self.placement.needs_slow_path(self._load(), self.clock.distances.majority_ns)
         )
         costs_more = self.deadlines.in_use and not self.deadlines.pays
         return self.outlasts_pauses or self.is_reordered or not self.detector.has_superquorum or costs_more
@@ -78,7 +78,8 @@ class PathChoice(Part):
         return Load(self.port.now_ns, self.state.log.last, self.queries.answered, execution_ns)
 
     @property
-    def _spans_zones(self) -> bool:
+    def spans_zones(self) -> bool:
+        """Whether a majority includes a replica in another zone."""
         return self._has_several_hosts and self.clock.distances.majority_ns >= ZONE_NS
 
     @property
@@ -94,7 +95,7 @@ class PathChoice(Part):
     @property
     def relays_queries(self) -> bool:
         """Whether the slow path relays queries that may collide. Within one zone and in memory, a log entry is cheaper."""
-        return self._spans_zones or (self._has_several_hosts and self.port.durable)
+        return self.spans_zones or (self._has_several_hosts and self.port.durable)
 
     def on_needed(self, *, begins: bool) -> None:
         """Restart the quiet interval. If the slow path `begins` before the fast path has lasted as long, double it."""

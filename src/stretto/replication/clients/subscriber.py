@@ -1,4 +1,9 @@
-"""The node of a subscription: it asks one replica for events, and another one if that is silent; see `stretto.replication.reads.events`."""
+"""The node of a subscription: it asks one replica for events, and another one if that is silent; see `stretto.replication.reads.events`.
+
+That *source* is usually the leader, which hastens the commit for a waiting subscriber. The replica
+beside the client is asked as well, and each event is taken from the first that sends it. So that
+replica may fail or lag without delaying any event.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,7 @@ class Subscriber:
     EventsMissed if no replica has come so far.
 
     `source`: the replica to ask first; None for any. The owner may remove `topics` at any time, but
-    add none.
+    add none. `beside()`: the replica beside the client, if there is one.
     """
 
     def __init__(
@@ -44,6 +49,7 @@ class Subscriber:
         on_events: Callable[[Sequence[tuple[int, MadeEvents]]], bool],
         on_end: Callable[[StrettoError], None],
         source: Address | None = None,
+        beside: Callable[[], Address | None] = lambda: None,
     ) -> None:
         self._port = port
         self._n = config.n
@@ -59,6 +65,8 @@ class Subscriber:
         self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")
         self.source = port.random.randrange(config.n) if source is None else source
         self._number = port.boot_ns  # above the numbers of all previous subscribers at this address, whose replies may still come
+        self._beside = beside
+        self._unsafe_number = self._number  # replies up to this number may skip events: their requests had no position, or are not ours
         self._answered = True
         self._missing: set[Address] = set()
         self._asked_after = 0  # the position in the last request
@@ -80,6 +88,14 @@ class Subscriber:
             self._port.send((self.source + 1 + self._number % (self._n - 1)) % self._n, request)
         self._port.send(self.source, request)
         self._port.set_timer("ask", self._interval_ns)
+        if request.after is None:
+            self._unsafe_number = self._number
+        else:
+            self._ask_beside()
+
+    def _ask_beside(self) -> None:
+        if (beside := self._beside()) not in (None, self.source):
+            self._port.send(beside, Subscribe(self._number, self.after, self.topics))
 
     def follow(self, membership: Membership) -> None:
         self._n = len(membership.replicas)
@@ -119,7 +135,11 @@ class Subscriber:
         """Take events, and ask for the next ones. While there are none, switch to the leader, which learns of commits first."""
         if type(message) is NewEpoch and source < self._n and self.life in (b"", message.membership.life):
             return self._port.succeed(message.membership)
-        if type(message) is not Published or message.number != self._number or self._waits:
+        if type(message) is not Published or self._waits:
+            return None
+        if message.events and source != self.source and source == self._beside():
+            return self._on_events_from_beside(message)
+        if message.number != self._number:
             return None
         if message.events and message.life == self.life and source < self._n:
             self.source = source
@@ -136,30 +156,46 @@ class Subscriber:
         if message.last < ((self.after or 0) if self._doubts else self._committed):  # it may only lag, so the timer asks the others
             self._answered = False
             return self._missing.add(source)
-        self._heard_ns = self._port.now_ns
-        self._missing.clear()
+        self._note_progress()
         if self._doubts:
             self._doubts = False
             return self._ask()
-        if self._on_begun is not None:
-            self._on_begun()
-            self._on_begun = None
+        self._begin()
         if message.events:
-            return self._deliver(message)
-        asked_after, self.after = self.after, message.last
+            return self._deliver(message.events, message.last, self._ask)
+        asked_after, self.after = self.after, max(self.after or 0, message.last)
         if source != message.leader < self._n:
             self.source = message.leader
         elif asked_after is not None:  # else ask again: the reply to a late copy of this request would skip events
             return None
         return self._ask()
 
-    def _deliver(self, message: Published) -> None:
-        """Pass the events on, and ask for more. In a program's own event loop, a signal handler may raise at any step."""
+    def _on_events_from_beside(self, message: Published) -> None:
+        """Take a reply to any request that had a position, since ours has only risen. The request to the source stays outstanding."""
+        is_valid = self._unsafe_number < message.number <= self._number and message.life == self.life
+        if is_valid and message.last is not None and message.last > (self.after or 0):
+            self._note_progress()
+            self._begin()
+            self._deliver(message.events, message.last, self._ask_beside)
+
+    def _note_progress(self) -> None:
+        self._heard_ns = self._port.now_ns
+        self._missing.clear()
+
+    def _begin(self) -> None:
+        if self._on_begun is not None:
+            self._on_begun()
+            self._on_begun = None
+
+    def _deliver(self, events: Sequence[tuple[int, MadeEvents]], last: int, ask: Callable[[], None]) -> None:
+        """Pass the new events on, and `ask` for more. In a program's own event loop, a signal handler may raise at any step."""
         try:
-            self.after = message.last
-            self._waits = not self._on_events(message.events)
+            after = self.after or 0
+            new = tuple([made for made in events if made[0] > after])
+            self.after = max(after, last)
+            self._waits = bool(new) and not self._on_events(new)
             if not self._waits:
-                self._ask()
+                ask()
         except BaseException as error:
             self._end(EventsMissed(f"the subscription was interrupted ({error!r}); subscribe again after the last event"))
             raise
@@ -189,7 +225,7 @@ class Subscriber:
         self._on_end(error)
 
     def snapshot(self) -> Any:
-        flags = self._doubts, self._on_begun is None, self._answered, self._waits
+        flags = self._doubts, self._on_begun is None, self._answered, self._waits, self._number > self._unsafe_number
         return [self.life, self.source, self.after, self._asked_after, self._committed, sorted(self._missing), *flags]
 
     def check_invariants(self) -> None:

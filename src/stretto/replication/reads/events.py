@@ -7,6 +7,9 @@ Committed entries never change, so one replica is enough. Each replica keeps the
 entries that it has executed lately, outside the replicated state. A subscriber that asks for older
 ones is told so, and asks another replica.
 
+A follower learns of a commit a round trip after it has got the entry. If its protocol shows earlier
+that the entry can no longer be lost, the follower sends the events then; see `Events.completed`.
+
 Subscribers and history are indexed by topic, so an event costs nothing for subscribers of other
 topics.
 
@@ -18,6 +21,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from operator import itemgetter
 from typing import Any, TypeAlias
 
@@ -124,6 +128,8 @@ class Events(Part):
         self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
         self.history: list[tuple[int, MadeEvents]] = []
         self.subscribers = Subscribers()
+        self.completed: Callable[[], int] = int
+        """Returns a position up to which our log will be committed as it is now. A protocol that sets this also calls `on_completed`."""
         self._wait_queues = WaitQueues(self.port, shared.config, self.group)
         self._latest: dict[str, int] = {}  # by topic, the position of its last event in the history
         self._unwanted: tuple[int, MadeEvents] | None = None  # no subscriber waits for the uncommitted events up to these
@@ -135,7 +141,7 @@ class Events(Part):
         self._interval_ns = shared.config.timeouts.ns("conflict_interval")
         self._expiry_ns = _EXPIRY * shared.config.timeouts.ns("client_retransmit")
         self.handlers = {Subscribe: self.on_subscribe, Waiting: self.on_waiting}
-        self.timers = {"events": self.on_timer, "subscribers": self._expire_subscribers}
+        self.timers = {"events": self.on_timer, "subscribers": self._expire_subscribers, "completed": self._send_completed}
         self.state.keeps_events = True
 
     def take_over(self, former: Events) -> None:
@@ -188,11 +194,27 @@ class Events(Part):
         self._bytes += sum(map(_size, events))
         latest = {topic: position for position, made in events for _, topic, _ in made}
         self._latest |= latest
-        for subscriber in self.subscribers.of_topics(latest) if self.subscribers else ():
-            if self._send_events(subscriber, self.subscribers[subscriber]):
-                self.subscribers.discard(subscriber)
+        self._serve(latest)
         if self._bytes > (max_bytes := min(_KEPT_BYTES, self.memory.retention_bytes // 2)):
             self._drop_oldest(max_bytes)
+
+    def on_completed(self) -> None:
+        """`completed` may have risen. Its events follow at the end of the burst, when the history has all that was committed."""
+        if self.state.events and self.subscribers:
+            self.port.set_timer("completed", 0)
+
+    def _send_completed(self) -> None:
+        self._serve({topic for _, made in self._completed_events(0) for _, topic, _ in made})
+
+    def _completed_events(self, after: int) -> list[tuple[int, MadeEvents]]:
+        """The events after this position that are completed, and not committed here yet."""
+        events, key = self.state.events, itemgetter(0)
+        return events[bisect_right(events, after, key=key) : bisect_right(events, self.completed(), key=key)]
+
+    def _serve(self, topics: Iterable[str]) -> None:
+        for subscriber in self.subscribers.of_topics(topics) if self.subscribers else ():
+            if self._send_events(subscriber, self.subscribers[subscriber]):
+                self.subscribers.discard(subscriber)
 
     def _drop_oldest(self, max_bytes: int) -> None:
         """Drop the oldest events down to three quarters of the limit, so that dropping is rare."""
@@ -258,13 +280,14 @@ class Events(Part):
     def _send_events(self, subscriber: Stream, wanted: Subscribe) -> bool:
         """Send a subscriber the events that it wants. Returns whether there are any; then it has to ask for the next."""
         assert wanted.after is not None
-        if wanted.topics and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
+        completed = self._completed_events(wanted.after)
+        if wanted.topics and not completed and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
             return False
         topics = set(wanted.topics)
         found: list[tuple[int, MadeEvents]] = []
-        size, last = 0, self.state.committed
-        for index in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
-            position, events = self.history[index]
+        size, last = 0, completed[-1][0] if completed else self.state.committed
+        committed = range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history))
+        for position, events in chain(map(self.history.__getitem__, committed), completed):
             chosen = tuple(event for event in events if not topics or event[1] in topics)
             if chosen:
                 found.append((position, chosen))
