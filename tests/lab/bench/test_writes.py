@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+import stretto
+from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.core.errors import StrettoError
 from stretto.lab.bench import peers, writer, writes
@@ -79,7 +81,23 @@ def test_writes_reach_the_leader_of_etcd(temporary):
         client = stack.enter_context(writer.etcd_client(servers.target))
         assert client.status().leader.name == "etcd-0"
         measure(site, "etcd", servers)
-        assert client.get("0:0")[0] == client.get("1:0")[0] == writer.VALUE
+        assert client.get("0:0")[0] == client.get("1:0")[0] == b"x" * 100
+
+
+@pytest.mark.thorough
+@pytest.mark.release
+def test_values_have_the_size_that_was_asked_for(temporary, monkeypatch, capsys):
+    def measure_and_read(site, systems, *arguments, measure=writes.measure):
+        rows = measure(site, systems, *arguments)
+        with stretto.connect(next(temporary.rglob(systems["stretto"].target["file"]))) as cluster:
+            sizes.append(len(cluster.call(KeyValueStore.get, b"0:0")))
+        return rows
+
+    sizes = []
+    monkeypatch.setattr(writes, "measure", measure_and_read)
+    assert run(["bench", "--workers", "1", "--systems", "stretto,echo", "--calls", "mix:50", "--value-bytes", "31744", *SHORT]) == 0
+    assert sizes == [31_744]
+    assert "31,744 bytes" in capsys.readouterr().out
 
 
 @pytest.mark.thorough

@@ -15,7 +15,7 @@ def main(file: str) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.bind((target["host"], target["port"]))
         while True:
-            request, client = sock.recvfrom(2048)
+            request, client = sock.recvfrom(65_535)
             if request.startswith(password):
                 sock.sendto(request, client)
 

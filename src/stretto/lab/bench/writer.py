@@ -34,11 +34,11 @@ from typing import Any, TypedDict
 import stretto
 from stretto.apps.kv import KeyValueStore
 
-VALUE = b"x" * 100
 KEYS_PER_PROCESS = 500
 METHODS = ("get", "put")
 _TIMEOUT_S = 10
 _ECHO_RETRANSMIT_S = 0.2
+_MAX_DATAGRAM_BYTES = 65_535
 
 Call = tuple[str, tuple[bytes, ...]]
 """One of `METHODS`, and its arguments."""
@@ -62,6 +62,7 @@ class Request(TypedDict):
 
     target: Target
     read_share: float  # the share of gets, which read the keys that earlier windows wrote; the other calls are puts
+    value_bytes: int  # the size of the values that are put; that of a worker's first window stays
     warm_up_s: float
     seconds: float
     rate: float | None  # the calls a second of each worker in an open loop; None for a closed loop
@@ -183,7 +184,12 @@ def _http(put_path: str, get_path: str, target: Target) -> Any:
 def _echo(target: Target) -> Any:
     server, password, thread = (target["host"], target["port"]), target["password"].encode(), local()
 
-    def exchange(key: bytes, value: bytes = VALUE) -> None:
+    last_value = b""
+
+    def exchange(key: bytes, value: bytes | None = None) -> None:
+        """A get carries as many bytes as the last put."""
+        nonlocal last_value
+        last_value = value = last_value if value is None else value
         if not hasattr(thread, "socket"):
             thread.socket = socket.socket(type=socket.SOCK_DGRAM)
             thread.socket.settimeout(_ECHO_RETRANSMIT_S)
@@ -191,7 +197,7 @@ def _echo(target: Target) -> Any:
         for _ in range(round(_TIMEOUT_S / _ECHO_RETRANSMIT_S)):
             thread.socket.sendto(request, server)
             with suppress(TimeoutError):
-                while thread.socket.recv(2048) != request:
+                while thread.socket.recv(_MAX_DATAGRAM_BYTES) != request:
                     pass  # a second reply to an earlier request
                 return
         raise TimeoutError(f"no reply from {target['host']} within {_TIMEOUT_S} s")
@@ -277,12 +283,14 @@ def _draw_call(random: Random, read_share: float, reads: Iterator[Call], writes:
     return next(reads if random.random() < read_share else writes)
 
 
-def _work(number: int, parent: Connection, inherited: Sequence[Connection], connect: Callable[[], Callable[[Window], object]]) -> None:
+def _work(
+    number: int, value: bytes, parent: Connection, inherited: Sequence[Connection], connect: Callable[[], Callable[[Window], object]]
+) -> None:
     """The main function of a worker process."""
     for connection in inherited:
         connection.close()  # so that every worker exits if the parent is killed
     keys = [b"%d:%d" % (number, key) for key in range(KEYS_PER_PROCESS)]
-    writes, written = cycle([("put", (key, VALUE)) for key in keys]), 0
+    writes, written = cycle([("put", (key, value)) for key in keys]), 0
     try:
         fill = connect()
         while True:
@@ -335,11 +343,12 @@ def main(kind: str, count: str, *numbers: str) -> None:
         target = request["target"]
         if not (workers := systems.setdefault(str(target), {})):
             _preload(target)
+            value = b"x" * request["value_bytes"]
             for number in map(int, numbers):
                 ours, theirs = context.Pipe()
                 pipes.append(ours)
                 process = context.Process(
-                    target=_work, args=(number, theirs, pipes, partial(_connect, target, kind, int(count))), daemon=True
+                    target=_work, args=(number, value, theirs, pipes, partial(_connect, target, kind, int(count))), daemon=True
                 )
                 process.start()
                 theirs.close()

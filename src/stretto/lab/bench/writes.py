@@ -69,6 +69,7 @@ class Schedule:
     """For an open loop, the calls a second of all worker processes together."""
     calls: Sequence[str] = ("put",)
     """Each of these has rounds of its own; see `series.read_share`."""
+    value_bytes: int = 100
 
 
 def compare(
@@ -182,6 +183,7 @@ class _Workers:
         request = writer.Request(
             target=servers.target,
             read_share=read_share(series.call),
+            value_bytes=schedule.value_bytes,
             warm_up_s=schedule.warm_up_s,
             seconds=schedule.seconds,
             rate=schedule.rate and schedule.rate / self._load.processes,

@@ -88,10 +88,14 @@ def _where(options: Options) -> Sequence[Network] | HostsFile:
 
 
 def _check(options: Options) -> None:
+    from stretto.apps.kv import MAX_VALUE_BYTES
+
     _loads(options)
     _names(options, "systems", SYSTEMS)
     _calls(options)
     _networks(options)
+    if (size := options["value_bytes"]) > MAX_VALUE_BYTES:
+        raise ConfigurationError(f"{size:,} bytes are too many for the key-value store: use 0 to {MAX_VALUE_BYTES:,}", key="--value-bytes")
     plan_of(options).check_durations()
     plan_of(options).check_rate()
     check_windows(options)
@@ -105,7 +109,7 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     systems = _names(options, "systems", SYSTEMS, ACROSS_NETWORK if where else ON_LOOPBACK)
     calls = _calls(options) or (["put", "get"] if where else ["put"])
     window = {name: options[name] if name in options["given"] else default for name, default in _WINDOW.items()}
-    schedule = Schedule(rounds=options["pairs"], rate=options["rate_ops_s"], calls=calls, **window)
+    schedule = Schedule(rounds=options["pairs"], rate=options["rate_ops_s"], calls=calls, value_bytes=options["value_bytes"], **window)
     other = None if options["against"] is None else Side(source_of(options["against"]))
     return compare(systems, _loads(options), options["durability"], other, schedule, progress, where)
 
@@ -162,6 +166,7 @@ def _facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     for name, reason in found["skipped"].items():
         yield name, f"skipped: {reason}"
     yield "durability", found["durability"]
+    yield "values", f"{found['value_bytes']:,} bytes"
     yield "load", "closed loop" if found["rate"] is None else f"open loop, {found['rate']:g} calls a second"
     yield "windows", f"{count(found['rounds'], 'round')} of {found['seconds']:g} s for each system"
     if "ahead" in found:
@@ -184,7 +189,7 @@ WORKERS = Measurement(
     what="the calls of --workers",
     how="--workers",
     asked_by=("workers",),
-    own=("systems", "calls", "network", "delay_ms", "hosts"),
+    own=("systems", "calls", "network", "delay_ms", "hosts", "value_bytes"),
     shared=("against", "durability", "pairs", "rate_ops_s", "seconds", "warm_up_s"),
     check=_check,
     measure=_measure,
