@@ -194,6 +194,8 @@ NOT_IN_SNAPSHOT = {
     "OverloadDetector._seen_ns": "only for the kind of an error",
     "Batching._min_round_trip_ns": TOGETHER,
     "Batching._result_bytes": TOGETHER,
+    "Batching._streamed_bytes": TOGETHER,
+    "Batching._unrepeatable_bytes": TOGETHER,
     "CallLimits._confirmed": TOGETHER,
     "CallLimits._limits": TOGETHER,
     "CallLimits._period": TOGETHER,

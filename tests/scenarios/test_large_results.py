@@ -153,9 +153,10 @@ def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monk
         (results,) = replica.state.effects.results[-1:]
         assert results is not None
         assert sum(map(len, results)) <= MAX_TOGETHER
-    cluster.begin_together("take", [900] * 10)
-    cluster.stage.run(100 * MS)
-    assert cluster.replicas[0].state.log.last == last + 13, "the client has learned to send fewer at a time"
+    handles = cluster.begin_together("take", [900] * 100)
+    cluster.stage.run(100 * MS, seen)
+    assert [len(cluster.end("take", handle)) for handle in handles] == [900] * 100
+    assert len(sent) == 100, "the client has learned to send fewer at a time"
 
 
 def test_another_replica_is_asked_if_one_is_silent_or_does_not_have_it() -> None:

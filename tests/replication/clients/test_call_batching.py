@@ -10,6 +10,7 @@ import pytest
 
 from stretto.core.config import ClusterConfig, Limits, Member
 from stretto.core.errors import ClusterUnavailable, RequestTimeout
+from stretto.core.results import MAX_TOGETHER, reference_to
 from stretto.core.state_machine import Undo
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.clients.session_client import LeaderClient
@@ -28,10 +29,10 @@ MS = 1_000_000
 class Caller:
     """A client whose requests the test answers. `ended` has the end of each call, by its operation."""
 
-    def __init__(self, **limits: int) -> None:
+    def __init__(self, to_all: bool = False, **limits: int) -> None:
         self.port = RecordingPort(CLIENT, replicas=1)
         config = ClusterConfig((Member("127.0.0.1", 1),), "unreplicated", limits=Limits(**limits))
-        self.client = LeaderClient(self.port, config)
+        self.client = LeaderClient(self.port, config, to_all)
         self.ended: dict[Any, Any] = {}
         self._opened = 0
 
@@ -84,7 +85,7 @@ def test_calls_that_find_no_idle_session_wait_and_leave_together() -> None:
     assert (third.session, third.number, third.operations) == (second.session, 2, (b"c", b"d", b"e"))
 
 
-def test_a_request_is_no_larger_than_a_datagram_unless_one_operation_is() -> None:
+def test_without_a_backlog_a_request_is_no_larger_than_a_datagram_unless_one_operation_is() -> None:
     caller = Caller(client_sessions=9, max_datagram_bytes=1_000)
     caller.call(b"small")
     caller.answer(caller.sent()[0], (b"",))
@@ -105,6 +106,71 @@ def test_large_results_make_small_requests() -> None:
     caller.answer(caller.sent()[0], (bytes(600),))
     caller.call(b"a", b"b", b"c", b"d")
     assert [len(request.operations) for request in caller.sent()] == [2]
+
+
+def burst(caller: Caller, count: int, size: int, *, order: int = 0, result: bytes = b"", call_ns: int = 0) -> list[list[int]]:
+    """Make these calls at once, 20 ms from a replica that takes `call_ns` for each. Returns each request's calls, by round trip."""
+    for _ in range(count):
+        caller.client.call(bytes(size), lambda _: None, order=order)
+    caller.end_burst()
+    rounds = []
+    while requests := caller.sent():
+        rounds.append([len(request.operations) for request in requests if request.session])
+        caller.port.advance(20 * MS + sum(rounds[-1]) * call_ns)
+        for request in requests:
+            caller._opened += 1
+            opened = (msgspec.msgpack.encode(SESSION + caller._opened),)
+            caller.answer(request, (result,) * len(request.operations) if request.session else opened)
+    assert sum(map(sum, rounds)) == count
+    return rounds
+
+
+def warm_burst(caller: Caller, count: int, size: int, **options: Any) -> list[list[int]]:
+    return [burst(caller, count, size, **options) for _ in range(4)][-1]
+
+
+@pytest.mark.parametrize("to_all", [False, True])
+def test_a_pipeline_beyond_a_datagram_takes_one_round_trip(to_all: bool) -> None:
+    assert warm_burst(Caller(to_all), 100, 100, order=7) == [[100]]
+
+
+@pytest.mark.parametrize("to_all", [False, True])
+def test_a_backlog_of_large_calls_takes_one_round_trip(to_all: bool) -> None:
+    assert warm_burst(Caller(to_all), 64, 1_000) == [[64]]
+
+
+def test_calls_that_the_window_can_carry_stay_in_datagrams() -> None:
+    caller = Caller()
+    warm_burst(caller, 64, 1_000)
+    assert warm_burst(caller, 4, 1_000) == [[1, 1, 1, 1]]
+    assert burst(caller, 5, 1_000) == [[5]]
+
+
+def test_a_backlog_of_small_calls_stays_in_datagrams_only_if_the_network_orders_them() -> None:
+    assert max(map(max, warm_burst(Caller(to_all=True), 200, 100))) == 13
+    assert warm_burst(Caller(to_all=False), 200, 100) == [[200]]
+
+
+def test_a_request_grows_no_further_than_its_limits() -> None:
+    assert max(warm_burst(Caller(), 200, 1_000, order=7)) == [65]
+    assert max(warm_burst(Caller(max_request_bytes=10_000), 200, 1_000, order=7)) == [9]
+    assert max(warm_burst(Caller(), 200, 10, order=7, result=bytes(1_000))) == [MAX_TOGETHER // 1_003]
+
+
+def test_a_request_does_not_grow_if_its_calls_take_longer_than_the_network() -> None:
+    """All other clients would wait for it."""
+    caller = Caller()
+    assert warm_burst(caller, 400, 100, order=7) == [[400]]
+    assert max(warm_burst(caller, 400, 100, order=7, call_ns=MS // 2)) <= [80]
+    assert max(warm_burst(caller, 400, 100, order=7, call_ns=5 * MS)) == [13]
+
+
+def test_a_request_beyond_a_datagram_causes_no_more_results_that_cannot_be_computed_again() -> None:
+    caller = Caller()
+    reference = reference_to(bytes(50_000), changed=True)
+    caller.client._fetcher.fetch = lambda *_: None  # type: ignore[method-assign]
+    warm_burst(caller, 100, 100, order=7)
+    assert max(warm_burst(caller, 100, 100, order=7, result=reference)) == [5]
 
 
 @pytest.mark.parametrize("more_ticks", [0, 5])

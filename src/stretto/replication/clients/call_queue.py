@@ -106,7 +106,7 @@ class CallQueue:
                 self._calls.clear()
                 return calls
         while True:
-            batch = self._batching.new_batch(now_ns, min_age_ns)
+            batch = self._batching.new_batch(self._calls, now_ns, min_age_ns)
             calls = self._take_releases(batch, now_ns)
             calls += self._take_started(batch, outstanding) if self._started else []
             calls += self._take_newest(batch) if self._choose_lifo(outstanding, now_ns) else self._take_oldest(batch)
@@ -134,7 +134,7 @@ class CallQueue:
             calls = self._started[order]
             if not calls:
                 del self._started[order]
-            elif more := batch.fill_from(calls):
+            elif more := self._take_pipeline(calls, batch):
                 taken += more
                 self._started[order] = self._started.pop(order)
         return taken
@@ -158,7 +158,11 @@ class CallQueue:
         return list(chain.from_iterable(reversed(units)))
 
     def _with_successors(self, call: Call, batch: Batch) -> list[Call]:
-        return [call, *batch.fill_from(self._start(call.order))] if call.order else [call]
+        return [call, *self._take_pipeline(self._start(call.order), batch)] if call.order else [call]
+
+    def _take_pipeline(self, calls: deque[Call], batch: Batch) -> list[Call]:
+        self._batching.make_room(batch, calls)
+        return batch.fill_from(calls)
 
     def _start(self, order: int) -> deque[Call]:
         calls = self._started[order] = self._queued.pop(order)
