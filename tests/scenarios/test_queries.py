@@ -110,7 +110,7 @@ def test_a_write_sent_as_a_query_takes_effect_once_through_the_log(name: str) ->
 
 
 @pytest.mark.parametrize("name", EVERY)
-def test_a_query_that_needs_time_or_randomness_goes_through_the_log(name: str) -> None:
+def test_a_query_that_depends_on_the_time_or_needs_randomness_goes_through_the_log(name: str) -> None:
     cluster = Cluster(name)
     before = cluster.last[0]
     assert cluster.call("age_ns", reads=True) >= 0

@@ -331,6 +331,17 @@ class QueryableMachine(StateMachine, Protocol):
 
 
 @runtime_checkable
+class TimedQueryMachine(QueryableMachine, Protocol):
+    """A state machine whose queries may read the time."""
+
+    def query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
+        """As `query`, but the operation may read `time_ns`, unless that is 0. Also returns whether it did.
+
+        The result is what `execute` would give at that time.
+        """
+
+
+@runtime_checkable
 class PublishingMachine(StateMachine, Protocol):
     """A state machine whose operations publish events.
 
@@ -410,6 +421,7 @@ _OPTIONAL = (
     "clear_state",
     "interrupt",
     "query",
+    "query_at",
     "events",
     "code_version",
     "change_version",

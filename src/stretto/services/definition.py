@@ -93,12 +93,14 @@ class ServiceContext:
         "encode_event",
         "entropy",
         "events",
+        "has_read_time",
         "is_initialized",
         "journal",
         "lazy_attributes",
         "max_result_bytes",
         "may_grow",
         "memory_alarm",
+        "query_ns",
         "random",
         "sweeps",
         "time_ns",
@@ -114,7 +116,9 @@ class ServiceContext:
         self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
         self.is_initialized = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
-        self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
+        self.asked_for_more = False  # whether such a query has asked for randomness or a time that it lacks, or published
+        self.query_ns = 0  # the time that such a query may read; 0 if it has none
+        self.has_read_time = False  # whether it has read that
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
         self.random: Random | None = None
@@ -245,13 +249,17 @@ class Service:
         """The time of the running operation, in nanoseconds since 1970. A service must use no other time.
 
         It is the same on every replica: the time at which the client sent the operation, or the time of the operation before, if that is
-        later. So it never goes back. Raises RuntimeError outside an operation.
+        later. So it never goes back. A query that reads it may run twice, and needs a log entry only if the time changes its result.
+        Raises RuntimeError outside an operation.
         """
-        time_ns = self.__stretto_context__.time_ns
-        if time_ns is None:
-            self.__stretto_context__.asked_for_more = True
+        context = self.__stretto_context__
+        if context.time_ns is not None:
+            return context.time_ns
+        if not context.query_ns:
+            context.asked_for_more = True
             raise RuntimeError("now_ns is the time of the running operation, and none is running")
-        return time_ns
+        context.has_read_time = True
+        return context.query_ns
 
     @property
     def random(self) -> Random:

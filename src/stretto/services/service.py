@@ -215,7 +215,7 @@ class ServiceMachine:
         )
 
     def execute(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
-        """See StateMachine. `time_ns` is None only for `query`."""
+        """See StateMachine. Without `time_ns`, the operation runs as a query."""
         return self._variables.run(self._execute, operation, time_ns, entropy)
 
     def _execute(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
@@ -313,6 +313,7 @@ class ServiceMachine:
                 return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
             location = location_of(error, method)
             result = failure_of(error, (), location)
+            context.asked_for_more |= context.has_read_time  # it may fail only at the log's time, as by dividing by the time since a write
             if context.time_ns is not None or not context.asked_for_more:  # else the query goes through the log, and succeeds there
                 self.on_mistake(error, location)
                 if self.running_call is not None:  # else it is an upgrade
@@ -330,14 +331,20 @@ class ServiceMachine:
             raise error
 
     def query(self, operation: bytes) -> bytes | None:
-        """See QueryableMachine. An operation that is no query may have changed something, which is undone."""
+        """See QueryableMachine."""
+        return self.query_at(operation, 0)[0]
+
+    def query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
+        """See TimedQueryMachine. An operation that is no query may have changed something, which is undone.
+
+        The context's `time_ns` stays None, so all other rules for queries hold: no timer fires, and no lack of memory stops the replica.
+        """
         context = self._context
-        context.asked_for_more = False
-        result, undo = self.execute(operation, None, 0)
+        context.query_ns, context.asked_for_more, context.has_read_time = time_ns, False, False
+        result, undo = self._variables.run(self._execute, operation, None, 0)
         if undo is not None:
             self.undo(undo)
-            return None
-        return None if context.asked_for_more else result
+        return None if undo is not None or context.asked_for_more else result, context.has_read_time
 
     def _execute_deep(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
         """Execute an operation that recursed too deep again, on a stack of its own. If that overflows too, it fails on every replica."""

@@ -243,7 +243,7 @@ def compile_method(where: str, name: str, mark: Mark, function: Callable[..., An
         name=name,
         where=where,
         is_query=mark.is_query,
-        reads=mark.is_query and {"now_ns", "random"}.isdisjoint(function.__code__.co_names),
+        reads=mark.is_query and "random" not in function.__code__.co_names,
         since=mark.since,
         until=mark.until,
         parameters=parameters,

@@ -49,6 +49,9 @@ class ClosedLoop:
         self.on_result: Callable[[Machine, int], None] | None = None
         self.may_query: Callable[[bytes], bool] = lambda operation: True
         """Selects the operations to which `queries` applies."""
+        self.lowest_timestamp: Callable[[], int | None] = lambda: None
+        """Returns the lowest timestamp that a write could get now, if that is known. The observer judges the time of reads by it."""
+        self._offsets_ns: dict[int, int | None] = {}  # by the `id` of a read, that timestamp less the world's time, when it was called
         self._world = world
         self._callers = [(process, clients[process % len(clients)]) for process in range(sessions)]
         self._workload = workload
@@ -104,6 +107,8 @@ class ClosedLoop:
         if self._observer is not None:
             self._observer.called(operation)
         reads = self._queries > 0 and self._random.random() < self._queries and self.may_query(content)
+        if reads and self._observer is not None:
+            self._offsets_ns[id(operation)] = self._offset_ns()
         done = partial(self._returned, machine, operation)
         if self._are_lone_callers and hasattr(machine.node, "call_now"):
             machine.node.call_now(content, done, None, 0, reads)
@@ -119,9 +124,19 @@ class ClosedLoop:
     def _answered(self, position: int, summary: bytes, calls: Sequence[partial[None]]) -> None:
         assert self._observer is not None
         operations = [call.args[1] for call in calls]
-        self._observer.queries.answered(position, summary, operations)
+        offset_ns = self._offset_ns()
+        self._observer.queries.answered(position, summary, operations, [self._write_ns(each, offset_ns) for each in operations])
         if self._observer.replies is not None:
             self._observer.replies.answered(operations)
+
+    def _offset_ns(self) -> int | None:
+        time_ns = self.lowest_timestamp()
+        return None if time_ns is None else time_ns - self._world.now_ns
+
+    def _write_ns(self, read: Operation, offset_ns: int | None) -> int:
+        """The lowest timestamp of a write in place of a read, or 0. The cluster's time may have fallen behind between call and answer."""
+        before_ns = self._offsets_ns.pop(id(read))
+        return 0 if before_ns is None or offset_ns is None else read.called_ns + min(before_ns, offset_ns)
 
     def _returned(self, machine: Machine, operation: Operation, outcome: bytes | StrettoError) -> None:
         world = self._world

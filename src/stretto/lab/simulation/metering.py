@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.core.state_machine import StateMachine, Undo, Wrapper
+from stretto.core.state_machine import StateMachine, TimedQueryMachine, Undo, Wrapper
 from stretto.lab.simulation.world import Machine
 
 
@@ -13,6 +13,8 @@ class MeteredMachine(Wrapper):
         super().__init__(machine)
         self._execute = machine.execute
         self._query = getattr(machine, "query", None)
+        if isinstance(machine, TimedQueryMachine):
+            self._query_at, self.query_at = machine.query_at, self._metered_query_at
         self._host = host
         self.undo = machine.undo
         self.snapshot = machine.snapshot
@@ -28,3 +30,9 @@ class MeteredMachine(Wrapper):
         if result is not None:
             self._host.executes(None)
         return result
+
+    def _metered_query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
+        result, has_read_time = self._query_at(operation, time_ns)
+        if result is not None:
+            self._host.executes(None)
+        return result, has_read_time

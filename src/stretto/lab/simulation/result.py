@@ -74,6 +74,10 @@ class SimulationResult(msgspec.Struct, frozen=True):
     """The reads that a quorum of followers completed. Only a run with checks counts them."""
     timers_fired: int = 0
     """The committed calls of timer methods that have succeeded. Only a run with checks counts them."""
+    reads_by_reference: int = 0
+    """The reads with a large result and no log entry. Only a run with checks counts them."""
+    reads_with_time: int = 0
+    """The reads without a log entry that have used the time, and whose time was judged."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

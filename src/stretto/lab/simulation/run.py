@@ -157,6 +157,7 @@ class Simulation:
         self._begin_checks()
         random, calls = Random(f"{spec.seed}/load"), self._calls if spec.checks else None
         self.load = ClosedLoop(self.world, self.clients, spec.sessions, workload, spec.think_ns, spec.queries, random, calls)
+        self.load.lowest_timestamp = self._lowest_timestamp
         if self._members is not None:
             self.load.on_result = self._members.on_result
         self._max_events = _MIN_EVENTS + _EVENTS_PER_OPERATION * spec.operations
@@ -398,6 +399,19 @@ class Simulation:
             self.world.on_delivery = self._delivered
             self.world.on_early_send = self._sent_early
 
+    def _lowest_timestamp(self) -> int | None:
+        """A client takes the highest time that a majority reports. This is that of the majority which is furthest behind.
+
+        A replica without a fresh time counts as furthest behind, since it may be about to get any.
+        """
+        members, times_ns = self.lifecycle.replicas, []
+        for host in members:
+            keeper = None if host.crashed or not hasattr(host.node, "clock") else host.node.clock.keeper
+            if keeper is not None and keeper.offset_ns is not None and keeper.quality(host.boot_ns).name != "STALE":
+                times_ns.append(host.boot_ns + keeper.offset_ns)
+        needed = len(members) - len(members) // 2
+        return sorted(times_ns)[-needed] if len(times_ns) >= needed else None
+
     def _sent_early(self, machine: Machine, stored_view: int) -> None:
         if hasattr(machine.node, "view_change"):  # a protocol without the shared view change has no fence, and rules of its own
             self._early_sends.on_send(machine.address, machine.sent_early, stored_view)
@@ -622,6 +636,8 @@ class Simulation:
             violation=violation,
             relayed_reads=0 if self._calls.replies is None else self._calls.replies.relayed_reads,
             reads_without_leader=0 if self._calls.replies is None else self._calls.replies.reads_without_leader,
+            reads_by_reference=0 if self._calls.replies is None else self._calls.replies.reads_by_reference,
+            reads_with_time=self._calls.reads_with_time,
             timers_fired=0 if self._timers is None else self._timers.fired,
             lost_sent_entries=self._early_sends.lost_entries,
         )

@@ -56,6 +56,7 @@ class CallObserver:
         self._cluster_version = 1
         set_cluster_version(self._reference, self._cluster_version)
         self._previous_order: list[Operation] = []  # the order before the last restore
+        self._previous_reads_with_time = 0
         self._time_ns = 0  # at which the last committed entry was executed
         self._begin_log()
 
@@ -74,6 +75,7 @@ class CallObserver:
     def on_restore(self) -> None:
         """The cluster is restored from a backup of all that is committed. No call is outstanding."""
         self._previous_order = self.order()
+        self._previous_reads_with_time = self.reads_with_time
         self._set_memory_alarm(False)
         self._begin_log()
 
@@ -81,12 +83,17 @@ class CallObserver:
         """The first position of the restored cluster is committed, with this hash. It stands for the backup."""
         if isinstance(self._reference, RestoredMachine):
             self._reference.restored(self._time_ns, int.from_bytes(cluster_id))
-        self.queries.committed(1, summary)
+        self.queries.committed(1, summary, self._time_ns)
 
     @property
     def uncommitted(self) -> int:
         """How many accepted results are not in the committed log yet."""
         return len(self._accepted) + self.queries.pending
+
+    @property
+    def reads_with_time(self) -> int:
+        """See `QueryObserver`; also those before a restore."""
+        return self._previous_reads_with_time + self.queries.reads_with_time
 
     @property
     def time_ns(self) -> int:
@@ -106,7 +113,7 @@ class CallObserver:
             and self._op_ids[id(operation)] == op_id
             and self._committed[op_id][1] not in (SKIPPED, OUT_OF_MEMORY)
         }
-        ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, _ in self.queries.completed}
+        ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, *_ in self.queries.completed}
         return self._previous_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
 
     def called(self, operation: Operation) -> None:
@@ -147,7 +154,7 @@ class CallObserver:
     def committed(self, position: int, summary: bytes, entry: Any, results: Sequence[bytes] | None) -> None:
         """Check a position that was committed, with this hash. Every position before it has been committed already."""
         self._check_entry(position, entry, results)
-        self.queries.committed(position, summary)
+        self.queries.committed(position, summary, self._time_ns)
 
     def _check_entry(self, position: int, entry: Any, results: Sequence[bytes] | None) -> None:
         self._time_ns = max(self._time_ns, entry.time_ns)

@@ -1,6 +1,10 @@
 """Checks the calls that are answered without a log entry: each sees the state after some committed position, in real-time order.
 
 A call that is answered after position p stands between the entries at p and p+1. Its reply may come before p is committed.
+
+If it has read the time, its result must be that at the time of entry p. And it must not be older
+than that of a write would be: the time at which a write of that moment would run, or a later one,
+must give the same result.
 """
 
 from __future__ import annotations
@@ -10,9 +14,12 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import NamedTuple
 
-from stretto.core.state_machine import StateMachine
+from stretto.core.state_machine import StateMachine, TimedQueryMachine
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.violation import Violation, shortened
+
+_LATER_NS = (0, *(1_000_000 << doublings for doublings in range(13)))
+"""By how much a replica's time may exceed a write's, from 1 ms to 4 s. A result need not be monotonic in the time, so each is tried."""
 
 
 class Answered(NamedTuple):
@@ -21,6 +28,8 @@ class Answered(NamedTuple):
     operation: Operation
     position: int
     summary: bytes
+    write_ns: int = 0
+    """The lowest timestamp that a write would have got in its place; 0 if that is not known."""
 
 
 class QueryObserver:
@@ -35,7 +44,11 @@ class QueryObserver:
     def __init__(self, reference: StateMachine) -> None:
         self.latest_call_ns = -1
         self.completed: list[Answered] = []
+        self.reads_with_time = 0
+        """The calls that had read the time, among those whose results were compared with the reference."""
         self._reference = reference
+        self._query_at = reference.query_at if isinstance(reference, TimedQueryMachine) else None
+        self._time_ns = 0  # at which the last committed entry was executed
         self._answered: dict[int, Answered] = {}  # by the `id` of the operation, until the call returns
         self._pending: list[Answered] = []  # after positions that are not committed yet
         self._highest: list[tuple[int, int]] = []  # times of returns, and the highest position of a call that had returned by then
@@ -47,10 +60,10 @@ class QueryObserver:
         """How many replies were given after positions that are not committed yet."""
         return len(self._pending)
 
-    def answered(self, position: int, summary: bytes, operations: Sequence[Operation]) -> None:
-        """Record that these calls are being answered after that position, where the log has this hash."""
-        for operation in operations:
-            self._answered[id(operation)] = Answered(operation, position, summary)
+    def answered(self, position: int, summary: bytes, operations: Sequence[Operation], writes_ns: Sequence[int] = ()) -> None:
+        """Record that these calls are being answered after that position, where the log has this hash, and their `Answered.write_ns`."""
+        for operation, write_ns in zip(operations, writes_ns or [0] * len(operations), strict=True):
+            self._answered[id(operation)] = Answered(operation, position, summary, write_ns)
 
     def forget(self, operations: Sequence[Operation]) -> None:
         """These calls are sent as operations. If one was answered before, its large result was lost, and that answer does not count."""
@@ -89,8 +102,9 @@ class QueryObserver:
             if returned_ns is not None and returned_ns < operation.called_ns:
                 raise Violation("accepted result lost", f"{text_of(answered.operation)} was of position {position}, which was called later")
 
-    def committed(self, position: int, summary: bytes) -> None:
-        """Compare what was answered after the position that has just been committed, and executed on the reference."""
+    def committed(self, position: int, summary: bytes, time_ns: int) -> None:
+        """Compare what was answered after the position that has just been committed, and executed on the reference at that time."""
+        self._time_ns = time_ns
         self._hashes.append(summary)
         assert len(self._hashes) == position + 1
         due = [answered for answered in self._pending if answered.position == position]
@@ -101,16 +115,29 @@ class QueryObserver:
 
     def _compare(self, answered: Answered, *, is_now: bool) -> None:
         """Compare a reply with the committed log, and with the reference if that has executed just as much."""
-        operation, position, summary = answered
+        operation, position, summary, write_ns = answered
         self.latest_call_ns = max(self.latest_call_ns, operation.called_ns)
         if position and self._hashes[position] != summary:
             raise Violation("accepted result lost", f"{text_of(operation)} is of a log with other entries up to position {position}")
-        if is_now:
-            expected, undo = self._reference.execute(operation.operation, 0, 0)
-            if undo is not None:
-                self._reference.undo(undo)
-            if expected != operation.result:
-                raise Violation("wrong result", f"{text_of(operation)}; the state after position {position} gives {shortened(expected)}")
+        if not is_now:
+            return
+        if (expected := self._result_at(operation, self._time_ns)) != operation.result:
+            raise Violation("wrong result", f"{text_of(operation)}; the state after position {position} gives {shortened(expected)}")
+        if self._query_at is not None and self._query_at(operation.operation, self._time_ns)[1]:
+            self.reads_with_time += 1
+            if write_ns > self._time_ns and all(self._result_at(operation, write_ns + ns) != expected for ns in _LATER_NS):
+                written = shortened(self._result_at(operation, write_ns))
+                reason = (
+                    f"{text_of(operation)} is of the log's time; a write would have run {write_ns - self._time_ns} ns later, with {written}"
+                )
+                raise Violation("stale answer", reason)
+
+    def _result_at(self, operation: Operation, time_ns: int) -> bytes:
+        """What the call would give as an operation after the last committed entry."""
+        result, undo = self._reference.execute(operation.operation, time_ns, 0)
+        if undo is not None:
+            self._reference.undo(undo)
+        return result
 
 
 def text_of(operation: Operation) -> str:

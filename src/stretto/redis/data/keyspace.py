@@ -381,7 +381,7 @@ class Keyspace(Container):
 
     @property
     def now_ms(self) -> int:
-        """The time of the running operation, in milliseconds since 1970. A command that reads it must go through the log."""
+        """The time of the running operation, in milliseconds since 1970."""
         return self.clock() // 1_000_000
 
     def expect(self, elements: int) -> None:
@@ -390,7 +390,7 @@ class Keyspace(Container):
         Its reply would be too large or too late for a query, so the replicas would do the work twice.
         """
         if elements > _MAX_QUERIED:
-            self.clock()
+            self.draw()  # a query has no randomness
 
     def attach(self, where: str, journal: Journal) -> None:
         """See Container. Its types are always the same."""
