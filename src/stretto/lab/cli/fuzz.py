@@ -8,6 +8,7 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 import click
+from click.core import ParameterSource
 from rich.progress import BarColumn, TimeElapsedColumn
 from rich.text import Text
 
@@ -102,6 +103,8 @@ def command(
     Each run draws everything that is not fixed: cluster size, durability, load, faults and their strength, timeouts, limits, delays. A run
     with a violation is shrunk, and the command that repeats it is printed. --seconds, --runs and --operations limit the runs, whichever
     comes first. Exit status 1 if there was a violation, or a run never ended. Ctrl-C stops the runs and prints the totals so far.
+
+    Without --service and --faults, a quarter of the runs replicate records that expire and have large values.
     """
     if fixed["weather"] == ("all",):
         fixed["weather"] = degradations_for(fixed["durability"] or "disk")
@@ -116,7 +119,8 @@ def command(
     if seconds is None:
         seconds = 60.0 if runs is None and budget is None else float("inf")
     kept = None if directory is None else [entry.spec for entry in corpus.load(directory)]
-    plan = Plan(protocols, service, totals.seed, runs, budget, kept, common)
+    has_default_service = click.get_current_context().get_parameter_source("service") is ParameterSource.DEFAULT
+    plan = Plan(protocols, service, totals.seed, runs, budget, kept, common, with_expiry=has_default_service and not common.faults)
     began = monotonic()
     hunt = Hunt(plan, run_spec, workers, began + seconds, shrink)
     with ended_by_signals():
@@ -201,6 +205,8 @@ def _print(totals: Totals) -> None:
         ("operations", f"{totals.operations:,} with a result, {totals.unanswered:,} without"),
         ("relayed reads", f"{totals.relayed_reads:,}"),
         ("reads without the leader", f"{totals.reads_without_leader:,}"),
+        ("reads by reference", f"{totals.reads_by_reference:,}"),
+        ("reads with the time", f"{totals.reads_with_time:,}"),
         ("timers fired", f"{totals.timers_fired:,}"),
         ("messages", f"{totals.messages:,} in {totals.virtual_seconds:,.1f} virtual seconds"),
         ("reconciliations", f"{totals.reconciliations:,}"),

@@ -7,8 +7,10 @@ from itertools import count
 from random import Random
 
 from stretto.core.protocol import ProtocolDefinition
-from stretto.lab.fuzzing.swarm import Fixed, cross, draw_spec
+from stretto.lab.fuzzing.swarm import Fixed, cross, draw_spec, with_expiring_records
 from stretto.lab.simulation.spec import SimulationSpec
+
+_SHARE_OF_EXPIRY = 0.25
 
 
 class Plan:
@@ -20,7 +22,7 @@ class Plan:
     - `seed`: of the first drawn run; the seeds of the others follow it;
     - `runs`: how many runs in all, None for no limit; `operations`: no run comes after those that have this many calls together;
     - `corpus`: the runs that come first; None if no corpus is kept, and then no neighbours are tried;
-    - `fixed`: what is not drawn.
+    - `fixed`: what is not drawn; `with_expiry`: whether some runs replicate records that expire instead of `service`.
 
     `interesting`: the runs whose neighbours are tried; the caller adds to them.
     """
@@ -34,6 +36,7 @@ class Plan:
         operations: int | None,
         corpus: Sequence[SimulationSpec] | None,
         fixed: Fixed,
+        with_expiry: bool = False,
     ) -> None:
         self.interesting = list(corpus or ())
         self._repeats = list(corpus or ())
@@ -45,6 +48,7 @@ class Plan:
         self._protocols = list(protocols)
         self._service = service
         self._fixed = fixed
+        self._with_expiry = with_expiry
 
     def next(self) -> SimulationSpec | None:
         """The next run; None after the last."""
@@ -63,6 +67,8 @@ class Plan:
         spec = draw_spec(
             protocol.name, self._service, seed, protocol.max_replicas, self._fixed, protocol.usual_sequencers, protocol.has_deadlines
         )
+        if self._with_expiry and (stream := Random(f"expiry/{seed}")).random() < _SHARE_OF_EXPIRY:
+            spec = with_expiring_records(spec, stream).with_settings(self._fixed.settings)
         if self._crosses and self._random.random() < 0.5:
             near = [other for other in self.interesting if other.protocol == protocol.name]
             return cross(self._random.choice(near), spec, self._random) if near else spec

@@ -57,6 +57,8 @@ class Fixed(msgspec.Struct, frozen=True):
 
 DRAW_ALL = Fixed()
 
+_EXPIRING_RECORDS = "stretto.lab.models.expiring:ExpiringRecords"
+
 _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
@@ -244,6 +246,19 @@ def _with_lone_callers(spec: SimulationSpec, random: Random, operations: int | N
         think_ns=max(1, round(spec.fault_ns * clients / operations * log_uniform(random, 0.05, 1))),
         limits=msgspec.structs.replace(spec.limits, max_sessions=max(spec.limits.max_sessions, 2 * clients)),
     )
+
+
+def with_expiring_records(spec: SimulationSpec, random: Random) -> SimulationSpec:
+    """A copy whose queries read the time, and have large results.
+
+    The log's time falls behind the cluster's only between writes. So most copies spread their calls out, and have rarer faults.
+    """
+    spec = msgspec.structs.replace(spec, service=_EXPIRING_RECORDS, queries=1.0, writes_as_queries=random.random() < 0.2)
+    if spec.costs.execute_ns or random.random() < 0.2:  # an overloaded run needs its backlog
+        return spec
+    operations = min(spec.operations, 600)
+    think_ns = round(spec.fault_ns * spec.sessions / operations * log_uniform(random, 0.2, 1))
+    return msgspec.structs.replace(spec, operations=operations, think_ns=max(spec.think_ns, think_ns), strengths=_rarer_faults(spec))
 
 
 def _with_sizes(spec: SimulationSpec, random: Random) -> SimulationSpec:

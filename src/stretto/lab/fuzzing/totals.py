@@ -32,6 +32,8 @@ class Totals(msgspec.Struct):
     recoveries: int = 0
     relayed_reads: int = 0
     reads_without_leader: int = 0
+    reads_by_reference: int = 0
+    reads_with_time: int = 0
     lost_sent_entries: int = 0
     timers_fired: int = 0
     seconds: float = 0.0
@@ -62,6 +64,8 @@ class Totals(msgspec.Struct):
         self.recoveries += outcome.recoveries
         self.relayed_reads += outcome.relayed_reads
         self.reads_without_leader += outcome.reads_without_leader
+        self.reads_by_reference += outcome.reads_by_reference
+        self.reads_with_time += outcome.reads_with_time
         self.lost_sent_entries += outcome.lost_sent_entries
         self.timers_fired += outcome.timers_fired
         self.undecided += outcome.history == UNDECIDED

@@ -9,6 +9,11 @@ _CALLS = "stretto.replication.clients.query_client"
 
 _READS = ("--replicas", "3", "--operations-per-run", "100", "--durability", "memory", "--set", "queries=0.5", "--set", "keys=1")
 _FAULTS = ("--faults", "loss,reordering,partition,one_way_partition,pause,slow")
+_EXPIRY = swarm(
+    *("--protocol", "adaptive", "--service", "stretto.lab.models.expiring:ExpiringRecords", "--replicas", "3", "--durability", "memory"),
+    *("--operations-per-run", "100", "--faults", "loss,pause", "--set", "queries=1", "--set", "keys=3", "--set", "think_ns=200000000"),
+    *("--set", "fault_ns=3000000000"),
+)
 
 MUTANTS = (
     Mutant(
@@ -130,5 +135,29 @@ MUTANTS = (
         "if message.life in (0, cluster_tag) and",
         "if",
         scenario("test_recreated_cluster.py::test_a_client_that_reads_again_in_another_cluster_is_told"),
+    ),
+    Mutant(
+        "query-only-at-the-present-time",
+        "A query that reads the time gives its result at the log's time, which no later write can precede",
+        "stretto.replication.reads.queries",
+        "self._query_at(operation, logged_ns)",
+        "self._query_at(operation, max(logged_ns, self._present_ns() or 0))",
+        _EXPIRY,
+    ),
+    Mutant(
+        "query-only-at-the-logs-time",
+        "A query that reads the time needs a log entry if the present time gives another result",
+        "stretto.replication.reads.queries",
+        "self._query_at(operation, present_ns)[0] == result",
+        "True",
+        _EXPIRY,
+    ),
+    Mutant(
+        "query-at-a-stale-time",
+        "A replica whose time is stale, as after a pause of its machine, declines a query that reads the time",
+        "stretto.replication.clocks.clock_sync",
+        "keeper.lacks_views_time or self._is_stale():\n            return None",
+        "keeper.lacks_views_time:\n            return None",
+        scenario("test_timed_queries.py::test_a_replica_whose_machine_was_paused_declines_a_query_that_reads_the_time"),
     ),
 )

@@ -1,0 +1,9 @@
+"""A service for `stretto fuzz` whose queries read the time and have large results."""
+
+from __future__ import annotations
+
+from stretto.batteries.records import Records
+
+
+class ExpiringRecords(Records):
+    """`Records` under another name, since the model of that one knows no expiry. The observers of the log judge every result instead."""
