@@ -141,6 +141,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the data of a running replica was moved or deleted; keep it running, and see stretto status."
+      - alert: StrettoDifferentData
+        expr: max by (job) (stretto_warning{kind="different_data"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the replicas have stored different data; restart none, and see stretto status."
       - alert: StrettoDifferentState
         expr: max by (job) (stretto_warning{kind="different_state"}) > 0
         for: 1m

@@ -74,6 +74,18 @@ class MethodStats(Struct, frozen=True):
     exceptions: _Count = 0
 
 
+class DifferentData(Struct, frozen=True, kw_only=True):
+    """The peers whose write digests differ from a replica's."""
+
+    replicas: tuple[int, ...] = ()
+    position: int = 0
+    """The difference begins here at the latest."""
+    call: str = ""
+    """The call with which it begins, as in "a call of pay"; empty if that is not known."""
+    is_outvoted: bool = False
+    """Whether a majority has the same data against this replica."""
+
+
 class MemberStatus(Struct, frozen=True, kw_only=True):
     """The status of a replica, sequencer or observer. A field's default applies if the member does not report it.
 
@@ -139,6 +151,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The replicas whose state is known to differ from that of a majority."""
     unequal: tuple[int, ...] = ()
     """The replicas whose checkpoint differs from its own."""
+    different_data: DifferentData | None = None
+    """None unless a peer is known to have stored other data."""
     fingerprint: str = ""
     """Of the service's files; empty for a built-in service."""
     clock_warnings: tuple[str, ...] = ()

@@ -221,6 +221,8 @@ class _NodeEndpoints:
             first, is_ready = f"{self._name} is not ready: {reason}", False
         elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and member.in_service):
             first, is_ready = f"{self._name} is not ready: {DOING.get(member.status, member.status)}", False
+        elif member.different_data and member.different_data.is_outvoted:
+            first, is_ready = f"{self._name} is not ready: its data differs from that of the majority", False
         else:
             is_ready = completes_calls(found) and all(kind.name != "observer_behind" for kind, _ in found)
             first = "ready" if is_ready else "not ready"
