@@ -20,6 +20,7 @@ UNDERSTOOD = [release for release in RECORDED if release["version"] == framing.V
 NEW_TYPES = {
     "Relay": "goes only to followers that have set `PrepareOk.takes_relays`",
     "ReadData": "travels alone, and not to replicas that report a former release",
+    "WriteDigests": "is sent only from cluster version 5 on",
     "DataReply": "goes only to the sender of a `ReadData`",
 }
 """Types of messages that came later, each with the reason why it does no harm: a node of a former release refuses its whole datagram."""

@@ -30,6 +30,7 @@ TESTS = (
     "runtime/system/test_loop.py",
     "runtime/host/test_io_loop.py",
     "security/test_frames.py",
+    "services/test_write_digest.py",
 )
 
 

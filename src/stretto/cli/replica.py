@@ -50,8 +50,10 @@ def command(
     from stretto.catalog import protocol_for, service, user_code
     from stretto.cli.backup import backup_reader
     from stretto.cli.old_data import convert
+    from stretto.core.user_code import code_name
     from stretto.replication.recovery.stale_disk import OTHER_CLUSTER
     from stretto.replication.rsm.layout_check import refusing_losses
+    from stretto.runtime.datadir.disk import outvoted_code
     from stretto.runtime.server.replica import run_replica
 
     if (index is None) is (at is None):
@@ -65,7 +67,10 @@ def command(
     try:
         definition = protocol_for(config)
         machine = service(config.service)
-        check = partial(refusing_losses, user_code(config.service))
+        code = user_code(config.service)
+        check = partial(refusing_losses, code)
+        if data is not None and code is not None and outvoted_code(data) not in ("", code_name(code.fingerprint, code.platform)):
+            bootstrap, repair = False, True  # the same code stays down, so that its rollout sticks
         backup = None if restore is None else backup_reader(config, restore)
         host_port = at if index is None else config.places[index]
         assert host_port is not None

@@ -77,6 +77,8 @@ class EditRisks(Protocol):
 
     fingerprint: str
     """That of the `UserCode`; empty if there is none."""
+    outvoted_code: str
+    """The `code_name` of what has made the replica differ, if it stops for that; else empty. A start with other code may repair it."""
     was_stopped_cleanly: bool
     """Whether the replayed records ended with a final checkpoint and the calls that were in flight then."""
     peer_leaving_ns: int | None
@@ -107,6 +109,11 @@ class EditableReplica(Replica, Protocol):
 
     def refuse_requests(self) -> None:
         """Take no further request from clients, but keep voting, so that the whole log can commit."""
+
+
+def code_name(fingerprint: str, platform: str) -> str:
+    """Name what executes calls, as in "code 5f3a09c2 under Python 3.11 on x86_64". The text is stored and compared, so its form stays."""
+    return f"code {fingerprint} under {platform}"
 
 
 def user_code_of(machine: object) -> UserCode | None:

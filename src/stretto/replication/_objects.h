@@ -1,4 +1,4 @@
-/* Access to Python's numbers and msgspec's structs, for the normal cases of replicas and clients. */
+/* Access to Python's numbers and msgspec's structs, for the normal cases of replicas and clients, and for the write digest. */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <structmember.h>
@@ -29,7 +29,7 @@ read_number(PyObject *object, long long *number)
 }
 
 /* Returns whether the clock has given an int that fits. */
-static int
+static inline int
 read_clock(PyObject *clock, long long *now_ns)
 {
     PyObject *value = PyObject_CallNoArgs(clock);
@@ -62,7 +62,7 @@ import_number(const char *module_name, const char *name, long long *number)
 }
 
 /* If another msgspec keeps fields in another way, the import fails, and Python takes over. */
-static int
+static inline int
 find_field(PyObject *type, const char *name, Py_ssize_t *offset)
 {
     PyObject *field = PyObject_GetAttrString(type, name);

@@ -577,7 +577,7 @@ class List(Container, Generic[V]):
     def pop(self, index: int = -1) -> V:
         """Remove the item at `index` and return it."""
         value = self._items[as_index(index)]
-        position = index if index >= 0 else index + len(self._items)
+        position = as_index(index if index >= 0 else index + len(self._items))
         self._record((_insert_item, self, position, value, len(self._items)))
         del self._items[position]
         return value

@@ -16,6 +16,7 @@ from stretto.core.errors import ApplicationError, NotActive, OutOfMemory, is_all
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.core.user_code import UserCode
+from stretto.core.write_digest import WriteDigester
 from stretto.services.browsing import browse
 from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
@@ -121,6 +122,14 @@ class ServiceMachine:
 
             self._user_code = ServiceCode(self._instances)
         return self._user_code
+
+    def write_digester(self) -> WriteDigester | None:
+        """See `stretto.core.write_digest.write_digester_of`. A later class has no say: other replicas may not have it yet."""
+        if not user_modules(type(self.service)):
+            return None
+        from stretto.services.write_digest import ServiceDigester  # clients do without it
+
+        return ServiceDigester(self._instance.containers_of(self.version))
 
     @property
     def mutable_attributes(self) -> list[str]:

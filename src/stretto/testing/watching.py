@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from stretto.core.state_machine import Copy, LargeMachine, Past, Refill, StateMachine, Undo, Wrapper, past_of, refill_of
 from stretto.core.trace import TraceRecord
+from stretto.core.write_digest import WriteDigester, write_digester_of
 
 _LONGEST_SHOWN = 32
 
@@ -54,6 +55,21 @@ class WatchedMachine(Wrapper):
 
     def weight(self, undo: Undo) -> int:
         return self._machine.weight(undo[1]) if isinstance(self._machine, LargeMachine) else 0
+
+    def write_digester(self) -> WriteDigester | None:
+        digester = write_digester_of(self._machine)
+        return None if digester is None else _WatchedDigester(digester)
+
+
+class _WatchedDigester:
+    def __init__(self, digester: WriteDigester) -> None:
+        self._digester = digester
+
+    def total(self) -> int:
+        return self._digester.total()
+
+    def changes(self, entries: Sequence[Sequence[Undo]]) -> list[int]:
+        return self._digester.changes([[inner for _, inner in undos if inner is not None] for undos in entries])
 
 
 class _WatchedPast:

@@ -11,24 +11,28 @@ The log commits by hashes alone: unequal outcomes begin no view and no repair. B
 completes a client's call unless f+1 replicas, the one that answers among them, agree about its
 outcome. Replicas that differ look for the first position at which they do. A replica stops if f+1
 others contradict it. Without such a majority none stops, since any of them may be right.
+
+All that concerns the results. The write digest in an outcome holds no call back, and is left to
+`stretto.replication.recovery.write_comparison`.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from stretto.core.node import Address
+from stretto.core.write_digest import results_in, writes_differ
 from stretto.replication.messages import SEVERAL, CompareOutcomes, Outcomes, StateDigest
 from stretto.replication.part import Part, Shared
 from stretto.replication.quorums import reached_by
+from stretto.replication.recovery.edit_check import EditCheck
 from stretto.replication.recovery.state_transfer import StateTransfer
+from stretto.replication.recovery.votes import independent_votes, listed, origin_of
+from stretto.replication.recovery.write_comparison import WriteComparison
 from stretto.replication.rsm.checkpoint import Checkpoint
 from stretto.replication.rsm.schema import is_edited
-
-Value = TypeVar("Value", bound=Hashable)
 
 _ALL = 1 << 62
 """A position that no log reaches."""
@@ -66,6 +70,7 @@ class OutcomeComparison(Part):
     def __init__(self, shared: Shared, transfer: StateTransfer, on_leader_differs: Callable[[], None]) -> None:
         super().__init__(shared)
         self.transfer = transfer
+        self.writes = WriteComparison(shared, transfer, self._is_comparing)
         self.heard: dict[int, tuple[int, int, bytes]] = {}
         self.request: CompareOutcomes | None = None
         self.replies: dict[int, Outcomes] = {}
@@ -101,7 +106,7 @@ class OutcomeComparison(Part):
         state = self.state
         if not state.log.start <= position <= state.executed:
             return None
-        if state.outcome_at(position) != outcome:
+        if not self._has_results(member, position, outcome):
             return self.compare(position)
         previous = self.heard.get(member)
         if previous is None or previous[:2] < (incarnation, position):
@@ -119,12 +124,29 @@ class OutcomeComparison(Part):
         state = self.state
         if outcome is None or not max(state.log.start, state.agreed + 1) <= position <= state.executed:
             return
-        if state.outcome_at(position) == outcome:
+        if self._has_results(self.group.leader, position, outcome):
             state.agree(position)
         else:
             self.compare(position)
 
+    def _has_results(self, member: Address, position: int, outcome: int) -> bool:
+        """Whether a member's outcome has our results. If it has other data, that is investigated."""
+        own = self.state.outcome_at(position)
+        if own == outcome:
+            return True
+        if writes_differ(own, outcome):
+            self.writes.suspect(member, position)
+        return results_in(own) == results_in(outcome)
+
     # Finding the first difference
+
+    def _is_comparing(self) -> bool:
+        return self.request is not None
+
+    @property
+    def _copied_from(self) -> int:
+        """The origin that we report. A replica that may stop over its data must not help to stop another."""
+        return SEVERAL if self.writes.is_outvoted else self.transfer.copied_from
 
     def compare(self, position: int) -> None:
         """Ask all replicas for their outcomes, since one differs from ours at `position`; unless a comparison is running or paused."""
@@ -151,11 +173,11 @@ class OutcomeComparison(Part):
     def _own(self, request: CompareOutcomes) -> Outcomes:
         state, positions = self.state, request.positions
         has = [state.log.start <= position <= state.executed for position in positions]
-        values = tuple(state.outcome_at(place) if there else None for place, there in zip(positions, has, strict=True))
+        values = tuple(results_in(state.outcome_at(place)) if there else None for place, there in zip(positions, has, strict=True))
         last = positions[-1]
         results = state.results_at(last) if last > state.log.start else None
         shown = tuple(result[:_SHOWN_BYTES] for result in results or ())
-        return Outcomes(self.group.incarnations, positions, request.hash, values, self.transfer.copied_from, shown)
+        return Outcomes(self.group.incarnations, positions, request.hash, values, self._copied_from, shown)
 
     def on_compare_outcomes(self, source: Address, message: CompareOutcomes) -> None:
         """Send all members our outcomes at these positions, if our log is the one that is asked about."""
@@ -230,11 +252,18 @@ class OutcomeComparison(Part):
             self._paused_until_ns = self.port.now_ns + self.backoff * self._retransmit_ns
             self.backoff = min(2 * self.backoff, _MAX_TIMEOUT)
         elif values[index] != winners[0]:
-            self.port.stop(self._reason(position, values, winners[0]), distrust=True)
+            self._stop(self._reason(position, values, winners[0]))
         else:
             self.differing = {member: group.incarnations[member] for member, value in values.items() if value != winners[0]}
             self.port.report("outcomes differ", position=position, **self._described(position, values), differing=sorted(self.differing))
             self._suspect_leader_that_differs()
+
+    def _stop(self, reason: str) -> None:
+        """Stop as the minority. Where the write digest would have stopped us too, other code repairs the replica likewise."""
+        if self.state.has_write_digest:
+            self.shared.find(EditCheck).blame(())
+            reason += ". If the code was edited, take that back; a start with other code recovers by itself"
+        self.port.stop(reason, distrust=True)
 
     def _suspect_leader_that_differs(self) -> None:
         if self.group.leader in self.group.current_voters(self.differing):
@@ -261,7 +290,7 @@ class OutcomeComparison(Part):
         if ours == theirs and len(ours or b"") < _SHOWN_BYTES:  # an earlier one has differed
             cause = "the operation is not known"
         return (
-            f"the state of replica {index} differs from that of replicas {_listed(others)}, at position {position} at the latest:"
+            f"the state of replica {index} differs from that of replicas {listed(others)}, at position {position} at the latest:"
             f" {cause}. A service must use nothing that"
             " replicas do not share, and all must run the same code. A replica that has missed an upgrade executes older calls, whose"
             " methods its code may lack by now: then start it with --repair. Otherwise memory or disk are damaged"
@@ -273,7 +302,7 @@ class OutcomeComparison(Part):
         """A checkpoint has been read: send the others its digest, and compare it with theirs."""
         if is_edited(checkpoint.head.configuration, self.state.machine):
             return  # sound replicas may differ until they have normalized their values
-        message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
+        message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self._copied_from, checkpoint.outcome)
         self.group.send_to_peers(message)
         self._keep(self.group.index, message)
 
@@ -290,11 +319,11 @@ class OutcomeComparison(Part):
         own = reported.get(digest.position, {}).get(group.index)
         if own is None:
             return
-        known = {peer: theirs for peer, theirs in reported[digest.position].items() if theirs.hash == own.hash}
+        known = _comparable(reported[digest.position], own)
         copied_from = {peer: theirs.copied_from for peer, theirs in known.items()}
-        origin = _origin(group.index, copied_from)
+        origin = origin_of(group.index, copied_from)
         votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
-        others = any(theirs.digest == own.digest and _origin(peer, copied_from) != origin for peer, theirs in known.items())
+        others = any(theirs.digest == own.digest and origin_of(peer, copied_from) != origin for peer, theirs in known.items())
         is_confirmed = votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others  # by independent replicas
         is_unanimous = sum(theirs.digest == own.digest for theirs in known.values()) == group.n  # so no copy can outvote a sound state
         if is_confirmed or is_unanimous:
@@ -303,7 +332,7 @@ class OutcomeComparison(Part):
         if count >= group.quorums.majority and winner != own.digest:
             agreeing = [peer for peer, theirs in known.items() if theirs.digest == winner]
             self.port.stop(
-                f"the state of replica {group.index} at position {digest.position} differs from that of replicas {_listed(agreeing)},"
+                f"the state of replica {group.index} at position {digest.position} differs from that of replicas {listed(agreeing)},"
                 " though all results were equal so far: memory is damaged, or the service changed something outside its containers",
                 distrust=True,
             )
@@ -319,11 +348,8 @@ class OutcomeComparison(Part):
         """The members that, in their present incarnation, have reported another digest of our last checkpoint."""
         index = self.group.index
         reported = next((digests for _, digests in sorted(self.digests.items(), reverse=True) if index in digests), {})
-        unequal = {
-            peer: theirs
-            for peer, theirs in reported.items()
-            if theirs.hash == reported[index].hash and theirs.digest != reported[index].digest
-        }
+        known = _comparable(reported, reported[index]) if reported else {}
+        unequal = {peer: theirs for peer, theirs in known.items() if theirs.digest != reported[index].digest}
         return sorted(self.group.current_voters({peer: theirs.incarnations[peer] for peer, theirs in unequal.items()}))
 
     def snapshot(self) -> Any:
@@ -339,27 +365,10 @@ class OutcomeComparison(Part):
         }
 
 
-def independent_votes(values: Mapping[int, Value], copied_from: Mapping[int, int]) -> Counter[Value]:
-    """Count the votes for each value. Replicas with the same value count once if their states were copied from the same origin.
-
-    A replica whose state came from several others has no vote: any of them may have given it the damaged part.
-    """
-    origins = {(value, _origin(member, copied_from)) for member, value in values.items()}
-    return Counter(value for value, origin in origins if origin != SEVERAL)
-
-
-def _origin(member: int, copied_from: Mapping[int, int]) -> int:
-    """The replica from which a member's state was originally copied; in a cycle of copies, the lowest replica on the way."""
-    passed: list[int] = []
-    while member not in passed and copied_from.get(member, member) != member:
-        passed.append(member)
-        member = copied_from[member]
-    return min(passed) if member in passed else member
+def _comparable(digests: dict[int, StateDigest], own: StateDigest) -> dict[int, StateDigest]:
+    """The digests of checkpoints with our log. Those with another write digest are known to differ, and the rules for writes apply."""
+    return {peer: theirs for peer, theirs in digests.items() if theirs.hash == own.hash and not writes_differ(theirs.outcome, own.outcome)}
 
 
 def _span(request: CompareOutcomes) -> int:
     return request.positions[-1] - request.positions[0]
-
-
-def _listed(members: Sequence[int]) -> str:
-    return " and ".join(map(str, sorted(members)))

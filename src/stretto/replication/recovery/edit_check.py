@@ -1,14 +1,18 @@
 """The edit check: finds the logged calls that a start has executed with other code than before, or on another platform.
 
-Their results are the same, or the replay check would stop the replica, but their writes may differ. This check never refuses: most edits
-are harmless, and a cluster must return from a power failure by itself.
+Their results are the same, or the replay check would stop the replica, but their writes may differ unless a stored write digest confirms
+them. This check never refuses: most edits are harmless, and a cluster must return from a power failure by itself.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from stretto.core.cluster_version import SCHEMA_VERSION
 from stretto.core.node import Address, Message
 from stretto.core.state_machine import name_in
+from stretto.core.user_code import code_name
+from stretto.core.write_digest import writes_in
 from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import EventHistory, Outcome
@@ -31,7 +35,9 @@ class EditCheck(Part):
         self._stored = ""  # the last fingerprint that this start found on the disk; release 0.3 stores none
         self._platform = "" if self._code is None else self._code.platform
         self._stored_platform = ""  # release 0.4 stores none
-        self._replayed: set[str] = set()  # the operations since the last checkpoint
+        self._replayed: dict[str, int] = {}  # the operations that no checkpoint or write digest covers, each with its last position
+        self.code = code_name(self.fingerprint, self._platform)
+        self.outvoted_code = ""
 
     def edited_methods(self) -> list[str]:
         return sorted(self._replayed) if self.change() else []
@@ -41,6 +47,15 @@ class EditCheck(Part):
         if self._stored_platform not in ("", self._platform):
             changes.append(f"{self._platform} (previously {self._stored_platform})")
         return " under ".join(changes)
+
+    def blame(self, codes: Collection[str]) -> str:
+        """Set and return `outvoted_code`. `codes`: those of the majority, if they are known.
+
+        If we have just changed to their code, we have executed a call on the other side of the edit than they have. A repair heals that.
+        """
+        previous = code_name(self._stored, self._stored_platform)
+        self.outvoted_code = previous if self._stored and set(codes) == {self.code} else self.code
+        return self.outvoted_code
 
     def outcome(self, history: EventHistory | None = None) -> Outcome:
         """The record of the committed outcome, with the code that executes the log."""
@@ -62,13 +77,17 @@ class EditCheck(Part):
 
     def replay(self, record: Message) -> None:
         if isinstance(record, Request):
-            self._replayed |= self._methods_in(record)
+            self._replayed |= dict.fromkeys(self._methods_in(record), self.state.log.last)
             self.was_stopped_cleanly = False
         elif isinstance(record, StoredChunk):
             self._replayed.clear()
-        elif isinstance(record, Outcome) and record.fingerprint:
-            self._stored, self.was_stopped_cleanly = record.fingerprint, record.history is not None
-            self._stored_platform = record.platform
+        elif isinstance(record, Outcome):
+            committed = self.state.committed
+            if writes_in(record.digest) is not None and writes_in(record.digest) == self.state.write_digest_at(committed):
+                self._replayed = {name: position for name, position in self._replayed.items() if position > committed}
+            if record.fingerprint:
+                self._stored, self.was_stopped_cleanly = record.fingerprint, record.history is not None
+                self._stored_platform = record.platform
 
     def begin_view(self) -> None:
         """See `Part`. Store the fingerprint before the first call. A start that never serves leaves the old one."""

@@ -3,6 +3,9 @@
 A start executes the log after the checkpoint again. Changed code may give other results, or lack a
 method, and so lose acknowledged calls. If all replicas have that code, they agree with each other.
 Only the outcome digests on their disks show the difference.
+
+Edited code is also refused if it stores other data, unless the operator accepts that. Unedited code
+never is: a cluster must return from a power failure by itself, even if its service stores a clock.
 """
 
 from __future__ import annotations
@@ -12,31 +15,38 @@ from collections.abc import Iterable
 from stretto.core.config import Limits
 from stretto.core.node import Message
 from stretto.core.state_machine import LegacyMachine, name_in
+from stretto.core.write_digest import results_in, writes_in
 from stretto.replication.records import Outcome
 from stretto.replication.rsm.state import ReplicatedState
 
 
 class ReplayCheck:
-    """Compares a state that is being replayed with the persisted outcomes. `objection`: why the replica must not go on; else empty."""
+    """Compares a state that is being replayed with the persisted outcomes."""
 
     def __init__(self, state: ReplicatedState) -> None:
-        self.objection = ""
         self._state = state
-        self._equal = 0  # the last position with equal outcomes
-        self._platform = ""  # the one that has executed the log, if that is stored
+        self._other_results = self._other_writes = ""  # the objections
+        self._equal_results = self._equal_writes = 0  # the last position at which each was equal
+        self._fingerprint = self._platform = ""  # of the code that has executed the log, if they are stored
+
+    @property
+    def objection(self) -> str:
+        """Why the replica must not go on; else empty."""
+        return self._other_results or self._other_writes
 
     def compare(self, record: Outcome) -> None:
         """Take the next outcome. A difference does not count if a checkpoint has replaced the state since."""
-        state = self._state
-        self._platform = record.platform or self._platform
-        if state.outcome_at(state.committed) == record.digest:
-            self._equal, self.objection = state.committed, ""
-        elif not self.objection:
-            entries = state.log.entries(max(self._equal, state.log.start) + 1, state.committed)
-            names = sorted({name_in(operation) for entry in entries for operation in entry.operations} - {""})
-            calls = f" (calls of {', '.join(names)})" if names else ""
-            self.objection = (
-                f"the log gives other results than it gave before, at position {state.committed} at the latest{calls}. The data is intact."
+        self._fingerprint, self._platform = record.fingerprint or self._fingerprint, record.platform or self._platform
+        outcome = self._state.outcome_at(self._state.committed)
+        self._compare_results(results_in(outcome), results_in(record.digest))
+        self._compare_writes(writes_in(outcome), writes_in(record.digest))
+
+    def _compare_results(self, own: int, stored: int) -> None:
+        if own == stored:
+            self._equal_results, self._other_results = self._state.committed, ""
+        elif not self._other_results:
+            self._other_results = (
+                f"the log gives other results than it gave before, {self._since(self._equal_results)}. The data is intact."
                 f"{self._platform_remedy()}"
                 " If the service has changed without a new `version`, start with the previous code. If the other replicas serve, move"
                 " this replica's data away and start it again. Otherwise: (1) make the method deterministic, without uuid4(), clocks or"
@@ -44,6 +54,25 @@ class ReplayCheck:
                 " away; (4) run `stretto cluster up --restore FILE`, or start each replica with `--restore FILE` and run `stretto begin`."
                 " The logged calls then get the new code's results"
             )
+
+    def _compare_writes(self, own: int | None, stored: int | None) -> None:
+        if own is None or stored is None or (code := self._state.user_code) is None:
+            return
+        if own == stored:
+            self._equal_writes, self._other_writes = self._state.committed, ""
+        elif not (self._other_writes or code.accepts_loss or self._fingerprint in ("", code.fingerprint)):
+            self._other_writes = (
+                f"the edited code would change what acknowledged calls have stored, {self._since(self._equal_writes)}. The data is intact."
+                " Start and stop this replica with the previous code first. If the other replicas serve, you can instead move its data"
+                f" away. To accept the change, as for a hotfix, start once with STRETTO_ACCEPT_EDIT={code.fingerprint}"
+            )
+
+    def _since(self, equal: int) -> str:
+        """Where the difference is: after the position `equal`."""
+        state = self._state
+        entries = state.log.entries(max(equal, state.log.start) + 1, state.committed)
+        names = sorted({name_in(operation) for entry in entries for operation in entry.operations} - {""})
+        return f"at position {state.committed} at the latest" + (f" (calls of {', '.join(names)})" if names else "")
 
     def _platform_remedy(self) -> str:
         if not self._platform or (code := self._state.user_code) is None or code.platform == self._platform:

@@ -1,0 +1,330 @@
+/* The twins of `changes` and `sum_of` in stretto.services.write_digest. */
+#include "../replication/_objects.h"
+
+#include <stdint.h>
+
+#define SHORT_BYTES 64 /* for more, zlib's CRC is faster despite the call */
+
+/* What is taken from Python once */
+
+static PyObject *encode, *stored_bytes, *zlib_crc32, *raw_type, *end, *items_name, *value_name, *get_name;
+static PyObject *overwrite_key, *insert_key, *remove_key, *set_value, *set_item, *insert_item, *remove_item, *restore_items;
+static long long digest_mask;
+static uint32_t crc_table[256];
+
+/* Functions that return int return whether they have succeeded; otherwise an exception is set. */
+
+/* Hashes */
+
+static void
+add_bytes(uint32_t *crc, const void *data, Py_ssize_t size)
+{
+    uint32_t state = ~*crc;
+
+    for (const unsigned char *byte = data; size--; byte++)
+        state = crc_table[(state ^ *byte) & 255] ^ state >> 8;
+    *crc = ~state;
+}
+
+static int
+add_buffer(uint32_t *crc, PyObject *buffer)
+{
+    PyObject *extended;
+    Py_buffer view;
+    int is_short;
+
+    if (PyObject_GetBuffer(buffer, &view, PyBUF_SIMPLE) < 0)
+        return 0;
+    if ((is_short = view.len <= SHORT_BYTES))
+        add_bytes(crc, view.buf, view.len);
+    PyBuffer_Release(&view);
+    if (is_short)
+        return 1;
+    if ((extended = PyObject_CallFunction(zlib_crc32, "OI", buffer, *crc)) != NULL)
+        *crc = PyLong_AsUnsignedLongMask(extended);
+    return forget(extended) == 0;
+}
+
+/* Extend a CRC-32 by `stored_bytes(value)`. The most common values are encoded here. */
+static int
+add_value(uint32_t *crc, PyObject *value)
+{
+    PyObject *encoded;
+    long long number;
+    int works;
+
+    if (read_number(value, &number) && number >= 0) {
+        int size = number < 128 ? 0 : number < 1 << 8 ? 1 : number < 1 << 16 ? 2 : number < 1LL << 32 ? 4 : 8;
+        unsigned char data[9] = {size == 0 ? number : size == 1 ? 0xcc : size == 2 ? 0xcd : size == 4 ? 0xce : 0xcf};
+
+        for (int i = 0; i < size; i++)
+            data[size - i] = number >> 8 * i;
+        add_bytes(crc, data, size + 1);
+        return 1;
+    }
+    if (PyUnicode_CheckExact(value) && PyUnicode_IS_COMPACT_ASCII(value) && PyUnicode_GET_LENGTH(value) < 32) {
+        add_bytes(crc, (unsigned char[]){0xa0 | PyUnicode_GET_LENGTH(value)}, 1);
+        add_bytes(crc, PyUnicode_DATA(value), PyUnicode_GET_LENGTH(value));
+        return 1;
+    }
+    if (HAS_TYPE(value, raw_type))
+        return add_buffer(crc, value);
+    if ((encoded = PyObject_CallOneArg(encode, value)) == NULL && PyErr_ExceptionMatches(PyExc_Exception)) {
+        PyErr_Clear();
+        encoded = PyObject_CallOneArg(stored_bytes, value);
+    }
+    works = encoded != NULL && add_buffer(crc, encoded);
+    Py_XDECREF(encoded);
+    return works;
+}
+
+/* Add the hash of an item to `sum`. `crc` covers its container's name and its key. */
+static int
+add_hash(uint64_t *sum, uint32_t crc, PyObject *value)
+{
+    if (!add_value(&crc, value))
+        return 0;
+    *sum += (uint64_t)crc * crc >> 16;
+    return 1;
+}
+
+static int
+add_pair(uint64_t *sum, uint32_t seed, PyObject *key, PyObject *value)
+{
+    return add_value(&seed, key) && add_hash(sum, seed, value);
+}
+
+static PyObject *
+sum_of(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *pairs, *pair, *key, *value;
+    unsigned int seed;
+    uint64_t sum = 0;
+    int works = 1;
+
+    if (!PyArg_ParseTuple(arguments, "IO", &seed, &pairs) || (pairs = PyObject_GetIter(pairs)) == NULL)
+        return NULL;
+    while (works && (pair = PyIter_Next(pairs)) != NULL) {
+        works = PyArg_UnpackTuple(pair, "pair", 2, 2, &key, &value) && add_pair(&sum, seed, key, value);
+        Py_DECREF(pair);
+    }
+    Py_DECREF(pairs);
+    return PyErr_Occurred() ? NULL : PyLong_FromUnsignedLongLong(sum & digest_mask);
+}
+
+/* Undo steps; see `_Rewind` */
+
+/* A covered container. It owns `held`, its items or its value, and `hashes`, by key; both are NULL until a step needs them. */
+typedef struct {
+    PyObject *container, *held, *hashes;
+    uint32_t seed;
+} Covered;
+
+/* The value of a key, as a new reference; NULL if it has none, or with an exception. */
+static PyObject *
+value_of(PyObject *items, PyObject *key)
+{
+    PyObject *value;
+
+    if (PyDict_CheckExact(items))
+        return Py_XNewRef(PyDict_GetItemWithError(items, key));
+    if ((value = PyObject_VectorcallMethod(get_name, (PyObject *[]){items, key, end}, 3, NULL)) == end)
+        Py_CLEAR(value);
+    return value;
+}
+
+/* `old`: NULL if the key was missing. */
+static int
+take_key(uint64_t *change, Covered *covered, PyObject *key, PyObject *old, int is_cell)
+{
+    PyObject *known, *value = NULL, *number = NULL;
+    uint64_t before = 0;
+    uint32_t crc = covered->seed;
+    int works;
+
+    if ((covered->hashes == NULL && (covered->hashes = PyDict_New()) == NULL) || !add_value(&crc, key))
+        return 0;
+    if ((known = PyDict_GetItemWithError(covered->hashes, key)) != NULL)
+        *change += PyLong_AsUnsignedLongMask(known);
+    else if (!PyErr_Occurred())
+        value = is_cell ? Py_NewRef(covered->held) : value_of(covered->held, key);
+    works = (value != NULL ? add_hash(change, crc, value) : !PyErr_Occurred()) && (old == NULL || add_hash(&before, crc, old)) &&
+            (number = PyLong_FromLong(before & digest_mask)) != NULL && PyDict_SetItem(covered->hashes, key, number) == 0;
+    *change -= before;
+    Py_XDECREF(number);
+    Py_XDECREF(value);
+    return works;
+}
+
+/* Add the hashes of the neighbours in `left, *items, right`. */
+static int
+add_neighbours(uint64_t *sum, uint32_t seed, PyObject *left, PyObject *items, PyObject *right)
+{
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(items); left = PyList_GET_ITEM(items, i), i++)
+        if (!add_pair(sum, seed, left, PyList_GET_ITEM(items, i)))
+            return 0;
+    return add_pair(sum, seed, left, right);
+}
+
+/* Replace the items from `start` to `stop` by `old`, and append to `redo` how to take that back. Steals `old`, which may be NULL. */
+static int
+splice(uint64_t *change, Covered *covered, PyObject *redo, Py_ssize_t start, Py_ssize_t stop, PyObject *old)
+{
+    PyObject *items = covered->held, *new = NULL, *again = NULL;
+    Py_ssize_t length = PyList_GET_SIZE(items);
+    PyObject *left = 0 < start && start <= length ? PyList_GET_ITEM(items, start - 1) : end;
+    PyObject *right = 0 <= stop && stop < length ? PyList_GET_ITEM(items, stop) : end;
+    uint64_t before = 0;
+    int works = old != NULL && (new = PyList_GetSlice(items, start, stop)) != NULL &&
+                add_neighbours(change, covered->seed, left, new, right) && add_neighbours(&before, covered->seed, left, old, right) &&
+                (again = Py_BuildValue("OnnO", items, start, start + PyList_GET_SIZE(old), new)) != NULL &&
+                PyList_Append(redo, again) == 0 && PyList_SetSlice(items, start, stop, old) == 0;
+
+    *change -= before;
+    Py_XDECREF(again);
+    Py_XDECREF(new);
+    Py_XDECREF(old);
+    return works;
+}
+
+/* `_splice_of` */
+static int
+take_list_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *step)
+{
+    PyObject *undo = PyTuple_GET_ITEM(step, 0), *container, *old;
+    Py_ssize_t length = PyList_Size(covered->held), index, previous_length;
+
+    if (length < 0)
+        return 0;
+    if (undo == restore_items)
+        return PyArg_ParseTuple(step, "OOO!", &undo, &container, &PyList_Type, &old) &&
+               splice(change, covered, redo, 0, length, Py_NewRef(old));
+    if (undo == set_item) {
+        if (!PyArg_ParseTuple(step, "OOnO", &undo, &container, &index, &old))
+            return 0;
+        index += index < 0 ? length : 0;
+        return splice(change, covered, redo, index, index + 1, Py_BuildValue("[O]", old));
+    }
+    if (undo == insert_item)
+        return PyArg_ParseTuple(step, "OOnOn", &undo, &container, &index, &old, &previous_length) &&
+               (length >= previous_length || splice(change, covered, redo, index, index, Py_BuildValue("[O]", old)));
+    if (!PyArg_ParseTuple(step, "OOnn", &undo, &container, &index, &previous_length))
+        return 0;
+    index = index < 0 ? previous_length : index;
+    return length <= previous_length || splice(change, covered, redo, index, index + 1, PyList_New(0));
+}
+
+static int
+take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *step)
+{
+    PyObject *undo;
+    int is_cell, is_list;
+
+    if (!PyTuple_Check(step) || PyTuple_GET_SIZE(step) < 3)
+        return 1;
+    while (covered->container != NULL && covered->container != PyTuple_GET_ITEM(step, 1))
+        covered++;
+    undo = PyTuple_GET_ITEM(step, 0);
+    is_cell = undo == set_value;
+    is_list = undo == set_item || undo == insert_item || undo == remove_item || undo == restore_items;
+    if (covered->container == NULL || !(is_cell || is_list || undo == overwrite_key || undo == insert_key || undo == remove_key))
+        return 1;
+    if (covered->held == NULL && (covered->held = PyObject_GetAttr(covered->container, is_cell ? value_name : items_name)) == NULL)
+        return 0;
+    if (is_list)
+        return take_list_step(change, covered, redo, step);
+    return take_key(change, covered, is_cell ? Py_None : PyTuple_GET_ITEM(step, 2),
+                    PyTuple_GET_SIZE(step) > 3 ? PyTuple_GET_ITEM(step, 3) : NULL, is_cell);
+}
+
+static PyObject *
+take_entry(Covered *covered, PyObject *redo, PyObject *entry)
+{
+    PyObject *undos = PySequence_Fast(entry, "an entry is a sequence of undo data");
+    uint64_t change = 0;
+    int works = undos != NULL;
+
+    for (Py_ssize_t i = works ? PySequence_Fast_GET_SIZE(undos) : 0; works && i--;) {
+        PyObject *steps = PySequence_Fast_GET_ITEM(undos, i);
+
+        works = PyList_Size(steps) >= 0;
+        for (Py_ssize_t j = 0; works && j < PyList_GET_SIZE(steps); j++)
+            works = take_step(&change, covered, redo, PyList_GET_ITEM(steps, j));
+    }
+    Py_XDECREF(undos);
+    return works ? PyLong_FromUnsignedLongLong(change & digest_mask) : NULL;
+}
+
+/* `_Rewind.restore_lists`. It keeps an exception that is set. */
+static void
+restore_lists(PyObject *redo)
+{
+    for (Py_ssize_t i = PyList_GET_SIZE(redo); i--;) {
+        PyObject **fields = PySequence_Fast_ITEMS(PyList_GET_ITEM(redo, i));
+
+        PyList_SetSlice(fields[0], PyLong_AsSsize_t(fields[1]), PyLong_AsSsize_t(fields[2]), fields[3]);
+    }
+}
+
+static PyObject *
+changes(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *containers, *entries, *found = NULL, *redo = NULL;
+    Covered *covered;
+    int works = 1;
+
+    if (!PyArg_ParseTuple(arguments, "O!O", &PyTuple_Type, &containers, &entries))
+        return NULL;
+    if ((covered = PyMem_Calloc(PyTuple_GET_SIZE(containers) + 1, sizeof(Covered))) == NULL) /* the last one ends a search */
+        return PyErr_NoMemory();
+    for (Py_ssize_t i = 0; works && i < PyTuple_GET_SIZE(containers); i++)
+        works = PyArg_ParseTuple(PyTuple_GET_ITEM(containers, i), "OI", &covered[i].container, &covered[i].seed);
+    works = works && (redo = PyList_New(0)) != NULL && (found = PySequence_List(entries)) != NULL;
+    for (Py_ssize_t i = works ? PyList_GET_SIZE(found) : 0; works && i--;) {
+        PyObject *change = take_entry(covered, redo, PyList_GET_ITEM(found, i));
+
+        works = change != NULL && PyList_SetItem(found, i, change) == 0;
+    }
+    if (redo != NULL)
+        restore_lists(redo);
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(containers); i++) {
+        Py_XDECREF(covered[i].held);
+        Py_XDECREF(covered[i].hashes);
+    }
+    PyMem_Free(covered);
+    Py_XDECREF(redo);
+    if (PyErr_Occurred())
+        Py_CLEAR(found);
+    return found;
+}
+
+/* The module */
+
+#define CONTAINERS "stretto.services.containers"
+
+PyMODINIT_FUNC
+PyInit__write_digest(void)
+{
+    static PyMethodDef methods[] = {{"changes", changes, METH_VARARGS, NULL}, {"sum_of", sum_of, METH_VARARGS, NULL}, {0}};
+    static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.services._write_digest", .m_size = -1,
+                                            .m_methods = methods};
+    static PyObject *list_type;
+
+    for (uint32_t byte = 0; byte < 256; byte++) {
+        crc_table[byte] = byte;
+        for (int bit = 0; bit < 8; bit++)
+            crc_table[byte] = crc_table[byte] >> 1 ^ (crc_table[byte] & 1 ? 0xedb88320 : 0);
+    }
+    if (!(import("stretto.core.state_machine", "encode", &encode) && import("zlib", "crc32", &zlib_crc32) &&
+          import("msgspec", "Raw", &raw_type) && import("builtins", "setattr", &set_value) &&
+          import_number("stretto.core.write_digest", "DIGEST_MASK", &digest_mask) &&
+          import("stretto.services.write_digest", "stored_bytes", &stored_bytes) && import("stretto.services.write_digest", "_END", &end) &&
+          import(CONTAINERS, "_overwrite", &overwrite_key) && import(CONTAINERS, "insert", &insert_key) &&
+          import(CONTAINERS, "_remove", &remove_key) && import(CONTAINERS, "_set_item", &set_item) &&
+          import(CONTAINERS, "_insert_item", &insert_item) && import(CONTAINERS, "_remove_item", &remove_item) &&
+          import(CONTAINERS, "List", &list_type) && (restore_items = PyObject_GetAttrString(list_type, "restore")) != NULL &&
+          (items_name = PyUnicode_InternFromString("_items")) != NULL && (value_name = PyUnicode_InternFromString("_value")) != NULL &&
+          (get_name = PyUnicode_InternFromString("get")) != NULL))
+        return NULL;
+    return PyModule_Create(&definition);
+}
