@@ -27,6 +27,7 @@ run bench "${writes[@]}" --pairs 3 --systems stretto,$others
 run bench "${writes[@]}" --delay-ms 0.25,1 --durability disk --systems stretto,multipaxos,redis-wait,etcd
 run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
 run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
+python ../tests/everyday/round_trips.py || status=1
 
 run reproduce --quick --only measured --out "$results"
 python pictures/throughput.py "$results" pictures/throughput.png || status=1
