@@ -15,4 +15,5 @@ def test_checkout_compared_with_itself_stores_identical_bytes(capsys, monkeypatc
     output = capsys.readouterr().out
     assert output.count("identical") == 5
     assert "100 records" in output
+    assert "write digest of one" in output
     assert output.count("15 of 15") == 2

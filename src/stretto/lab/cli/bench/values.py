@@ -12,7 +12,7 @@ _BASELINE = "frozen struct"
 
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
-    from stretto.lab.bench import activation, value_types
+    from stretto.lab.bench import activation, digest_cost, value_types
     from stretto.lab.bench.against import Side, json_output, own_side, source_of
     from stretto.lab.bench.launcher import command_for
 
@@ -26,6 +26,7 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
             runs[name].append(json_output(command_for(value_types), sides[name]))
     return {
         "activation": {"records": activation.RECORDS, "cpu_s": activation.measure()},
+        "write_digest": digest_cost.measure(),
         "uses": {name: results[0]["uses"] for name, results in runs.items()},
         "types": {name: _figures(name, runs["this"], runs.get("other", [])) for name in runs["this"][0]["cpu_us"]},
     }
@@ -59,6 +60,12 @@ def _show(found: dict[str, Any]) -> None:
         [
             {title: name} | {f"{change}, s": number(cpu_s, 3) for change, cpu_s in times.items()}
             for name, times in found["activation"]["cpu_s"].items()
+        ]
+    )
+    print_table(
+        [
+            {"write digest of one": name, "changed, us": number(times["change_us"], 2), "stored, us": number(times["item_us"], 2)}
+            for name, times in found["write_digest"].items()
         ]
     )
     print_facts([(f"everyday uses, {side} checkout", f"{sum(uses.values())} of {len(uses)}") for side, uses in found["uses"].items()])
