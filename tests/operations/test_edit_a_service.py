@@ -8,12 +8,15 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 
 import forks
 from hosting import patient
 from stretto.catalog import protocol_names
+from stretto.cli.backup_source import choose_source
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.ports import free_ports
 from support.edited_services import BOOKINGS, RENAMED, WITH_FEE
@@ -58,6 +61,22 @@ class Project:
         assert found == status, texts
         return " ".join(" ".join(texts).split())
 
+    def fingerprint(self):
+        program = "from stretto.catalog import user_code; print(user_code('edited_app:App').fingerprint)"
+        return subprocess.check_output([sys.executable, "-c", program], cwd=self.directory, text=True, timeout=60).strip()
+
+    def restart(self, index):
+        self.cluster.pid_files[index].signal(signal.SIGTERM)
+        assert self.cluster.pid_files[index].wait(60)
+        self.run("cluster up")
+
+    def await_status(self, status, text=""):
+        def is_shown():
+            found, *texts = forks.outcome(["status"], self.directory)
+            return found == status and text in " ".join(" ".join(texts).split())
+
+        wait_for(is_shown, f"status exits with {status} and shows {text!r}")
+
     def crash(self):
         for pid_file in self.cluster.pid_files:
             pid_file.signal(signal.SIGKILL)
@@ -97,6 +116,55 @@ def test_a_renamed_field_is_refused_without_changing_a_file_until_the_loss_is_ac
     assert project.run("call total 1") == "100"
 
 
+def test_a_rolled_edit_of_stored_data_stays_down_and_repairs_itself_when_it_is_taken_back(project):
+    project.start(DISK)
+    for attempt in (1, 2):
+        project.edit(WITH_FEE)
+        project.restart(2)
+        project.run(f"call charge {attempt} 200")
+        assert project.cluster.pid_files[2].wait(60)
+        assert "since a call of charge at position" in (project.cluster.data[2] / "distrusted").read_text()
+        project.run("cluster up", status=1)
+        project.edit(BOOKINGS)
+        project.run("cluster up")
+        project.await_status(0)
+        assert len([*project.directory.glob("*.damaged-*/distrusted")]) == attempt
+    assert project.run("call total 2") == "200"
+
+
+def test_in_memory_an_outvoted_replica_is_not_ready_and_not_backed_up(project):
+    project.start("--http")
+    project.edit(WITH_FEE)
+    project.restart(1)
+    project.run("call charge 2 100")
+    project.await_status(1, "the data of replica 1 differs from that of the majority since a call of charge")
+    config = project.cluster.config
+    host, port = config.http.place(config.members[1].port)
+    with closing(HTTPConnection(host, port, timeout=60)) as connection:
+        wait_for(
+            lambda: connection.request("GET", "/readyz") or b"not ready: its data differs" in connection.getresponse().read(),
+            "it is unready",
+        )
+    assert choose_source(project.cluster.file, None)[1] != 1
+    project.edit(BOOKINGS)
+    project.restart(1)
+    project.await_status(0)
+
+
+def test_a_restore_of_one_replica_ends_a_difference_without_a_majority(project):
+    project.start(DISK, BOOKINGS.replace("price + 0", "time.time_ns()"))
+    project.await_status(1, "and no majority decides")
+    project.run("cluster down")
+    project.run("backup rescue replica-1.data saved")
+    for directory in project.cluster.data:
+        shutil.rmtree(directory)
+    project.edit(BOOKINGS)
+    project.run("cluster up --restore saved")
+    project.run("call charge 2 100")
+    project.await_status(0)
+    assert int(project.run("call total 1")) > 10**18
+
+
 def test_a_lossy_restore_is_refused_before_any_replica_starts(project):
     project.start("--replicas 1")
     project.run("backup make saved")
@@ -119,10 +187,11 @@ def test_a_restore_warns_if_the_code_has_no_upgrade_from_the_version_of_the_back
     assert "warning" not in project.run("cluster up --restore new")
 
 
-def test_an_edited_replay_warns_until_the_old_files_are_deleted_and_they_restore_the_data(project):
+def test_an_edited_replay_warns_until_the_old_files_are_deleted_and_they_restore_the_data(project, monkeypatch):
     project.start(DISK)
     project.crash()
     project.edit(WITH_FEE)
+    monkeypatch.setenv("STRETTO_ACCEPT_EDIT", project.fingerprint())
     assert "edited code has replayed calls of charge" in project.run("cluster up")
     project.run("cluster down")
     project.run("cluster up")
@@ -144,14 +213,15 @@ def test_an_edited_replay_warns_until_the_old_files_are_deleted_and_they_restore
 
 
 @pytest.mark.parametrize(("function", "number"), [("os.link", errno.EPERM), ("shutil.copy", errno.ENOSPC)])
-def test_a_replica_starts_and_says_so_if_it_cannot_keep_the_old_files(project, function, number):
+def test_a_replica_starts_and_says_so_if_it_cannot_keep_the_old_files(project, monkeypatch, function, number):
     project.start(SINGLE)
     project.crash()
-    project.edit(f"{BOOKINGS}\nimport os, shutil\ndef fail(*_): raise OSError({number}, os.strerror({number}))\n{function} = fail")
+    project.edit(f"{WITH_FEE}\nimport os, shutil\ndef fail(*_): raise OSError({number}, os.strerror({number}))\n{function} = fail")
+    monkeypatch.setenv("STRETTO_ACCEPT_EDIT", project.fingerprint())
     said = f"could not be kept ({os.strerror(number)})"
     assert said in project.run("cluster up")
     assert said in project.run("status")
-    assert project.run("call total 1") == "100"
+    assert project.run("call total 1") == "105"
     assert list(project.directory.glob("*.data/before-edit*")) == []
 
 

@@ -65,7 +65,8 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
         ends = {position for status in known.values() for position in (status.committed, _last_position(status))}
         is_quiet = len(known) > config.n // 2 and len(ends) == 1
         for index, status in sorted(known.items(), key=lambda item: item[0] == item[1].leader):
-            if target is not None and (status.committed >= target or is_quiet):
+            is_outvoted = status.different_data is not None and status.different_data.is_outvoted
+            if target is not None and (status.committed >= target or is_quiet) and not is_outvoted:
                 if observer is None:
                     return index, status.committed, bytes.fromhex(status.life)
                 observed = fetch_status(config.observed_at(observer), 0)
