@@ -186,7 +186,10 @@ def run_script(terminal, folder, script, until):
 
 @pytest.mark.parametrize("prompt", ["", "read answer;"], ids=["without the terminal", "with the terminal"])
 def test_ctrl_c_stops_the_calling_script_and_releases_the_lock(home, tmp_path, prompt):
-    script = f"stretto lock keys --ttl 100 -- sh -c 'echo asking; {prompt} echo running; sleep 300; true'; echo next step"
+    """The child announces itself, since it would miss a signal that arrives just before the shell forks it."""
+    (tmp_path / "child.py").write_text("import signal; signal.signal(2, signal.SIG_DFL); print('running', flush=True); signal.pause()")
+    command = f"echo asking; {prompt} {sys.executable} {tmp_path}/child.py; true"
+    script = f"stretto lock keys --ttl 100 -- sh -c '{command}'; echo next step"
     with shell_in(home) as terminal:
         run_script(terminal, tmp_path, script, until="asking")
         terminal.type("yes\n" if prompt else "", until="running")
