@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from stretto.cli.asking import open_cluster
 from stretto.cli.literals import encodable
 from stretto.cli.options import source_or_gateway_option
 from stretto.cli.output import INTERRUPTED, echo
@@ -116,6 +115,7 @@ def _connect(source: ConfigSource | str) -> Cluster:
     A service refuses a call that it does not know, but a plain state machine might execute it. So a replica is asked for its methods first.
     """
     from stretto.batteries.locks import Locks
+    from stretto.cli.asking import open_cluster
     from stretto.connecting import connect
     from stretto.runtime.admin.metrics import status_or_silent
     from stretto.runtime.admin.seeds import load_source
