@@ -117,7 +117,7 @@ class Records(Service):
         return record, -(-(record.ends_ns - self.now_ns) // 1_000_000)
 
     def __lasts(self, record: Record) -> bool:
-        """Whether a record has not expired. The time is read only if the record can expire: a query without the time is cheaper."""
+        """Whether a record has not expired. The time is read only if the record can expire: a query that reads it runs twice."""
         return record.ends_ns is None or record.ends_ns > self.now_ns
 
     def __check(self, key: str, expected: int | None) -> None:
