@@ -18,6 +18,7 @@ from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast,
 from stretto.core.config_http import Http
 from stretto.core.config_rules import RELATIONS
 from stretto.lab.support.degradations import DEGRADATIONS
+from stretto.lab.torture import schedule
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.gateway import handlers  # noqa: F401 (it fills the command table)
 from stretto.redis.gateway.command_table import OWN
@@ -38,6 +39,13 @@ TABLES: dict[str, type[msgspec.Struct]] = {
 }
 """The tables of a configuration file, by their headings."""
 
+_NEEDS = {
+    "nothing": "",
+    "durability": "`--durability disk`",
+    "disks": "`--durability disk`, root",
+    "network": "root, iproute2, nftables",
+    "epochs": "a protocol with membership changes",
+}
 _SUBTABLES = {"replicas", "sequencers", "multicast", "http", "timeouts", "limits", "timers", "epoch"}
 _ITEM = re.compile(r"^- ((?:`\w+`(?:, )?)+): (.*(?:\n  .*)*)", re.MULTILINE)
 
@@ -122,6 +130,15 @@ def redis() -> str:
     return table(("group", "commands"), ((group, " ".join(sorted(groups[group]))) for group in sorted(groups)))
 
 
+def faults() -> str:
+    """The faults of `stretto torture`."""
+    rows = (
+        (f"`{name}`", _sentence(kind.what), f"{kind.shortest_ns / 1e9:g} to {kind.longest_ns / 1e9:g}", _NEEDS[kind.needs])
+        for name, kind in schedule.KINDS.items()
+    )
+    return table(("fault", "what happens to a replica", "seconds", "needs"), rows)
+
+
 def degradations() -> str:
     """The lasting conditions of `--degrade`."""
     rows = (
@@ -132,5 +149,5 @@ def degradations() -> str:
 
 
 PARTS: dict[str, Callable[[], str]] = {
-    part.__name__: part for part in (settings, relations, exchanges, metrics, warnings, commands, redis, degradations)
+    part.__name__: part for part in (settings, relations, exchanges, metrics, warnings, commands, redis, faults, degradations)
 }

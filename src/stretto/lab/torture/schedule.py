@@ -25,7 +25,7 @@ Need: TypeAlias = Literal["nothing", "durability", "disks", "network", "shaping"
 
 
 class Kind(NamedTuple):
-    """One kind of fault: what it does, its longest duration, and what it needs. `ends`: it stops the process."""
+    """One kind of fault: what it does, as the manual lists it, its longest duration, and what it needs. `ends`: it stops the process."""
 
     what: str
     longest_ns: int
@@ -50,18 +50,18 @@ BACKGROUND = (OVERLOAD, NO_MULTICAST)
 OF_ALL = (POWER_CUT, RESTORE)
 """The faults that hit all replicas at once."""
 KINDS = {
-    "kill": Kind("the process is killed and restarted, with its disk or else with lost state", 2_000 * MILLISECOND, ends=True),
-    "terminate": Kind("the process gets SIGTERM, and is restarted in the same way", 500 * MILLISECOND, ends=True),
-    "pause": Kind("the process is stopped and later continued", 2_000 * MILLISECOND),
-    PAUSED_VM: Kind("the same, and its boot clock stands still meanwhile", 4_000 * MILLISECOND),
-    CLOCKS_SET: Kind("all wall clocks are an hour ahead, and then right or an hour behind", 3_000 * MILLISECOND),
+    "kill": Kind("the process gets SIGKILL, and is restarted with its disk or else with lost state", 2_000 * MILLISECOND, ends=True),
+    "terminate": Kind("the process gets SIGTERM, and is restarted", 500 * MILLISECOND, ends=True),
+    "pause": Kind("the process gets SIGSTOP, and later SIGCONT", 2_000 * MILLISECOND),
+    PAUSED_VM: Kind("the process is paused, and its boot clock stands still meanwhile", 4_000 * MILLISECOND),
+    CLOCKS_SET: Kind("the replicas' wall clocks are an hour ahead, and then right or an hour behind", 3_000 * MILLISECOND),
     WIPE: Kind("the process is killed and restarted with an empty disk", 2_000 * MILLISECOND, "durability", ends=True),
     MEMBER: Kind("the process is killed, and a new replica replaces it as a member", 500 * MILLISECOND, "epochs", ends=True),
     POWER_CUT: Kind("all processes are killed at once and restarted with their disks", 1_000 * MILLISECOND, "durability", ends=True),
     FULL_DISK: Kind("its disk is full; the process is restarted if it exited", 1_000 * MILLISECOND, "disks", ends=True),
     "health_checks": Kind("a client connects to its port and resets the connection, 200 times a second", 3_000 * MILLISECOND),
     "few_files": Kind("it can open no other file", 3_000 * MILLISECOND),
-    "hung_log": Kind("its log cannot be written", 3_000 * MILLISECOND),
+    "hung_log": Kind("its log is a pipe that nobody reads", 3_000 * MILLISECOND),
     "log_rotation": Kind("its log is moved away, and it gets SIGHUP", 500 * MILLISECOND),
     "hangup": Kind("it gets SIGHUP, and once more at the end", 500 * MILLISECOND),
     BACKUP: Kind("a backup of the cluster is made and verified", 100 * MILLISECOND),
@@ -70,9 +70,13 @@ KINDS = {
     "deafen": Kind("no packet reaches the replica", 3_000 * MILLISECOND, "network"),
     "mute": Kind("no packet leaves the replica", 3_000 * MILLISECOND, "network"),
     "cut_link": Kind("no packet from one other replica reaches the replica", 3_000 * MILLISECOND, "network"),
-    "lose": Kind("some packets from and to the replica are lost", 3_000 * MILLISECOND, "network"),
+    "lose": Kind("1 to 50% of the packets from and to the replica are lost", 3_000 * MILLISECOND, "network"),
     RESET: Kind("its TCP connections are reset once a second", 5_000 * MILLISECOND, "network"),
-    OVERLOAD: Kind("clients offer several times the capacity, and cancel calls", 10_000 * MILLISECOND, shortest_ns=2_000 * MILLISECOND),
+    OVERLOAD: Kind(
+        "eight clients offer about five times the capacity in an open loop; a quarter of the calls are cancelled after 0 to 1 s",
+        10_000 * MILLISECOND,
+        shortest_ns=2_000 * MILLISECOND,
+    ),
     NO_MULTICAST: Kind("all multicast is lost, while unicast works", 8_000 * MILLISECOND, "network", shortest_ns=1_000 * MILLISECOND),
 }
 """Every kind of fault by its name."""
