@@ -1,7 +1,8 @@
 """The gateway's queue under overload.
 
 A command that was sent cannot be taken back, and Redis clients do not send their timeouts. So the gateway gives the cluster only about
-250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up.
+250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up. The gateway's
+own calls do not time out, so the rule for overload in its cluster's client would never apply.
 
 As in `stretto.replication.clients.call_queue`, the newest leave first once the oldest has used a
 quarter of its timeout. That timeout is estimated from the last client that gave up. Some clients

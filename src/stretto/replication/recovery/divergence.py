@@ -10,7 +10,9 @@ beside the hash: at every position, a checksum of all results up to there.
 The log commits by hashes alone: unequal outcomes begin no view and no repair. But no single reply
 completes a client's call unless f+1 replicas, the one that answers among them, agree about its
 outcome. Replicas that differ look for the first position at which they do. A replica stops if f+1
-others contradict it. Without such a majority none stops, since any of them may be right.
+others contradict it. Without such a majority none stops, since any of them may be right. Comparing
+with the leader would be simpler, but the leader may be the damaged one. The digest is computed in
+batches when it is needed, which costs a tenth of computing it for each operation.
 
 All that concerns the results. The write digest in an outcome holds no call back, and is left to
 `stretto.replication.recovery.write_comparison`.
