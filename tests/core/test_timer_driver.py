@@ -28,6 +28,7 @@ class Leader:
 
         self.machine = newest(Slow)
         self.time_ns, self.method_ns = 1_000 * SECOND, 0
+        self.last_entry_ns = self.time_ns
         self.leads, self.skip = True, None
         self.outstanding, self.warnings = [], []
         self.driver = TimerDriver(self, self.machine.timer_schedule, self)
@@ -37,6 +38,9 @@ class Leader:
 
     def leader_time_ns(self):
         return self.time_ns if self.leads else None
+
+    def log_time_ns(self):
+        return self.last_entry_ns
 
     def last_skip(self):
         return self.skip
@@ -54,7 +58,11 @@ class Leader:
         self.warnings.append(text)
 
     def run(self, method, *arguments):
-        return CODEC.decode(method, self.machine.execute(CODEC.encode(method, arguments), self.time_ns, 0)[0])
+        return CODEC.decode(method, self.execute(CODEC.encode(method, arguments), self.time_ns))
+
+    def execute(self, operation, timestamp_ns):
+        self.last_entry_ns = max(self.last_entry_ns, timestamp_ns)
+        return self.machine.execute(operation, self.last_entry_ns, 0)[0]
 
     def poll(self, is_quiescent=False):
         return self.driver.poll(is_quiescent=is_quiescent)
@@ -68,7 +76,7 @@ class Leader:
             assert len(sizes) < 1_000, "the sweep does not end"
             self.time_ns += round_trip_ns
             for operation, done, *_ in calls:
-                done(self.machine.execute(operation, self.time_ns, 0)[0])
+                done(self.execute(operation, self.time_ns))
         return sizes
 
     def stats(self):
@@ -114,6 +122,31 @@ def test_only_a_leader_fires_and_in_the_order_of_times(leader):
     leader.leads = True
     leader.sweep()
     assert [key for key, _ in leader.run("history")] == [1, 2, 0]
+
+
+@pytest.mark.parametrize("early_calls", [1, 2, 3])
+def test_calls_with_early_timestamps_let_no_later_timer_fire_first(leader, early_calls):
+    for key in range(6):
+        leader.run("start", key, 1 + key / 1e6)
+    leader.time_ns += SECOND + 10_000
+    for number in range(30):
+        leader.poll()
+        if leader.outstanding:
+            operation, done, *_ = leader.outstanding.pop(0)
+            done(leader.execute(operation, leader.time_ns - (20_000 if number < early_calls else 0)))
+    assert [key for key, _ in leader.run("history")] == list(range(6))
+
+
+def test_call_that_ends_in_an_error_lets_no_later_timer_fire_first(leader):
+    for key in range(6):
+        leader.run("start", key, key - 10.0)
+    leader.poll()
+    _, done, *_ = leader.outstanding.pop(0)
+    done(SessionExpired("the call had no effect"))
+    assert [is_cancelled() for *_, is_cancelled in leader.outstanding] == [True]
+    leader.outstanding.clear()
+    assert (leader.sweep(), sum(leader.sweep())) == ([], 6)
+    assert [key for key, _ in leader.run("history")] == list(range(6))
 
 
 def test_chain_of_timers_in_the_past_fires_once_in_a_sweep_and_starves_none(leader):

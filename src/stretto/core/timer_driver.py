@@ -5,6 +5,9 @@ No safety rule depends on it; see `stretto.core.timers`. A *sweep* fires the tim
 - A callback from within an operation could overflow the stack on one replica only. So the driver polls the state.
 - Other calls wait while a round executes, so a round is limited by the measured time of the methods. The round trip is no measure of that:
   under overload it is long, and one timer in each round would fall behind for ever.
+- A call has no effect if its timestamp, which is only an estimate, is before its timer's time. A later request could then fire later
+  timers first. The log's time never falls, so a timer that is due by then cannot miss. Any other timer is the last of its round. If it
+  misses, or a call ends in an error, the sweep ends, and the next one begins with the first timer again.
 - If a method never ends, the other timers of its container would probably hang too. So when an operator skips a call, the driver drops the
   rest of its round, and holds the container. Its calls must outlast the outage to learn of the skip, so they wait for a day.
 - A skip changes the leader, and only the previous leader's driver knows which call it was. So after any skip, all drivers pause to let the
@@ -55,6 +58,9 @@ class TimerReplica(Protocol):
     def leader_time_ns(self) -> int | None:
         """The cluster time; None unless this replica leads and accepts requests, and no other replica is shutting down."""
 
+    def log_time_ns(self) -> int:
+        """The time of the log's last entry."""
+
     def last_skip(self) -> tuple[int, int] | None:
         """The session and number of the last request that an operator has given up."""
 
@@ -86,17 +92,23 @@ class _Round:
         self.is_skipped = False
         self.unanswered_polls = 0
         self._host = host
+        self._wanted = len(operations)  # the calls after one that ended in an error are cancelled
         for index, operation in enumerate(operations):
-            host.call(operation, partial(self._on_done, index), _CALL_TIMEOUT_NS, lambda: self.is_skipped)
+            host.call(operation, partial(self._on_done, index), _CALL_TIMEOUT_NS, partial(self._is_cancelled, index))
+
+    def _is_cancelled(self, index: int) -> bool:
+        return self.is_skipped or index >= self._wanted
 
     @property
     def is_over(self) -> bool:
-        return self.is_skipped or len(self.outcomes) == len(self.operations)
+        return self.is_skipped or all(index in self.outcomes for index in reversed(range(self._wanted)))
 
     def _on_done(self, index: int, outcome: bytes | StrettoError) -> None:
         self.outcomes[index] = outcome
         self.unanswered_polls = 0
         self.is_skipped |= outcome == SKIPPED
+        if isinstance(outcome, StrettoError):
+            self._wanted = min(self._wanted, index + 1)
         if self.is_over:
             self._host.wake()
 
@@ -108,20 +120,29 @@ class _Sweep:
         self.time_ns = time_ns
         self.is_complete = True
         """Whether each timer so far has fired, or failed."""
+        self.log_time_ns = 0
+        """The log's time when the last round began."""
         self._due: Iterator[DueTimer] = schedule.sweep(time_ns)
         self._call_ns: dict[str, int] = {}  # by container, the estimated time of a call
 
     def _estimate_ns(self, container: str) -> int:
         return self._call_ns.get(container, ROUND_NS // 2)
 
-    def next_round(self) -> list[DueTimer]:
+    def next_round(self, log_time_ns: int) -> list[DueTimer]:
+        self.log_time_ns = log_time_ns
         timers, left_ns = [], ROUND_NS
         for timer in self._due:
             timers.append(timer)
             left_ns -= self._estimate_ns(timer.container)
-            if left_ns <= 0 or len(timers) == MAX_ROUND_CALLS:
+            if left_ns <= 0 or len(timers) == MAX_ROUND_CALLS or timer.due_ns > log_time_ns:
                 break
         return timers
+
+    def note_no_effect(self, timer: DueTimer, *, was_executed: bool) -> None:
+        """End the sweep if the timer may still be there. If its call was executed in time, it has been cancelled, replaced or held."""
+        self.is_complete = False
+        if not was_executed or timer.due_ns > self.log_time_ns:
+            self._due = iter(())
 
     def note_round(self, timers: list[DueTimer], busy_ns: dict[str, int]) -> None:
         for container, calls in Counter(timer.container for timer in timers).items():
@@ -174,7 +195,7 @@ class TimerDriver:
         return None if now_ns < self._paused_until_ns else self._replica.leader_time_ns()
 
     def _continue_sweep(self, sweep: _Sweep) -> int:
-        if timers := sweep.next_round():
+        if timers := sweep.next_round(self._replica.log_time_ns()):
             return self._begin_round(timers, [timer.fire_call() for timer in timers])
         if sweep.is_complete:
             self._caught_up_ns = sweep.time_ns
@@ -201,8 +222,8 @@ class TimerDriver:
             elif isinstance(outcome, bytes) and outcome.startswith(FAILURE):
                 self._follow_ups.append(timer.postpone_call())
                 self._host.warn(f"timer {timer.container}", timer.warning(outcome))
-            elif outcome != TOOK_EFFECT:  # if the timer is still there, the next sweep finds it
-                self._sweep.is_complete = False
+            elif outcome != TOOK_EFFECT:
+                self._sweep.note_no_effect(timer, was_executed=isinstance(outcome, bytes))
                 if isinstance(outcome, StrettoError):
                     self._host.warn("timer call", f"the call of a timer in {timer.container} failed, and will be repeated: {outcome}")
 

@@ -24,6 +24,12 @@ class Reminders(Service):
         self.reminders.start(user, seconds, every)
 
     @operation
+    def remind_in_turn(self, first: int, count: int, seconds: float) -> None:
+        """Remind several users, a microsecond apart."""
+        for offset in range(count):
+            self.reminders.start(first + offset, seconds + offset / 1e6)
+
+    @operation
     def cancel(self, user: int) -> bool:
         return self.reminders.pop(user, None) is not None
 

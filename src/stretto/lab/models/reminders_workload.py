@@ -13,10 +13,12 @@ _MAX_USERS = 100
 
 
 def workload(random: Random, keys: int = 1_000) -> bytes:
-    """One call for one of `keys` users: 60% remind, 10% cancel, 25% count. The rest are an operator's, who holds or resumes timers."""
+    """One call for one or a few of `keys` users: 60% remind, 10% cancel, 25% count. The rest hold or resume timers."""
     user, drawn = random.randrange(min(keys, _MAX_USERS)), random.random()
     if drawn < 0.6:
         seconds = 10 ** random.uniform(-3, 0) - 0.002  # some are overdue at once
+        if drawn < 0.1:
+            return _encode("remind_in_turn", (user, random.randint(2, 6), seconds))
         return _encode("remind", (user, seconds, random.uniform(0.01, 0.1) if random.random() < 0.2 else None))
     if drawn < 0.95:
         return _encode("cancel" if drawn < 0.7 else "count", (user,))

@@ -1,4 +1,4 @@
-"""Bugs in a service's timers: each fires exactly once, never early, and does fire in the end."""
+"""Bugs in a service's timers: each fires exactly once, never early, in order, and does fire in the end."""
 
 from __future__ import annotations
 
@@ -62,6 +62,14 @@ MUTANTS = (
         _DRIVER,
         "        self._sweep = None\n        return SWEEP_INTERVAL_NS\n",
         "        return SWEEP_INTERVAL_NS\n",
+        _HUNTER,
+    ),
+    Mutant(
+        "timer-overtaken",
+        "A sweep ends when a call came before its timer's time, so that no later timer fires first",
+        _DRIVER,
+        " or timer.due_ns > self.log_time_ns:",
+        ":",
         _HUNTER,
     ),
     Mutant(
