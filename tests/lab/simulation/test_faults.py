@@ -31,6 +31,8 @@ DISK = DiskTimes(Delay("constant", 10_000), Delay("constant", 30_000))
 
 
 ELSEWHERE = (
+    "edit",
+    "harmless_edit",
     "attacker",
     "old_copy",
     "damaged_state",

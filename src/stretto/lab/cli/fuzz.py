@@ -28,7 +28,7 @@ from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.swarm import Fixed, draw_spec
 from stretto.lab.fuzzing.totals import Totals
 from stretto.lab.fuzzing.watchdog import note_progress
-from stretto.lab.simulation.faults import check_names, faults_for
+from stretto.lab.simulation.faults import EDIT, check_names, faults_for
 from stretto.lab.simulation.faults.degradations import degradations_for
 from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
@@ -212,6 +212,10 @@ def _print(totals: Totals) -> None:
         ("reconciliations", f"{totals.reconciliations:,}"),
         ("restarts", f"{totals.restarts:,}; {totals.recoveries:,} of them with lost state, and back in service"),
         ("early Prepares", f"leaders lost {totals.lost_sent_entries:,} entries that they had sent"),
+        (
+            "edits",
+            f"{totals.faults.get(EDIT, 0):,} of stored data; {totals.outvoted:,} replicas stopped, {totals.refused_starts:,} refused",
+        ),
         ("undecided", f"{totals.undecided:,} histories"),
         ("reached", f"{totals.features:,} coverage features"),
         ("violations", Text(str(totals.failed), "bold red" if totals.failed else "bold green")),

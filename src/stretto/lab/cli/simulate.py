@@ -24,8 +24,9 @@ from stretto.lab.calibration import costs
 from stretto.lab.cli.options import degrade_option, faults_option, seed_option, settings_option
 from stretto.lab.diagram import svg
 from stretto.lab.diagram.recorder import MAX_STEPS, Recorder
+from stretto.lab.models.edited_service import editable
 from stretto.lab.simulation.fabric import Fabric
-from stretto.lab.simulation.faults import ATTACKER, FAULTS
+from stretto.lab.simulation.faults import ATTACKER, FAULTS, HARMLESS_EDIT
 from stretto.lab.simulation.faults.degradations import BEGIN, degradations_for
 from stretto.lab.simulation.load import Workload, short_bytes
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
@@ -43,6 +44,9 @@ def simulation_of(spec: SimulationSpec, trace: traces.Tracer | None = None) -> S
     spec.validate()
     protocol = catalog.protocol_for(spec.config())
     machine, newer = _releases(spec.service) if "roll_out" in spec.faults else (catalog.service(spec.service), None)
+    if HARMLESS_EDIT in spec.faults or spec.edits_data():
+        edited = partial(editable, has_fees=spec.edits_data())
+        machine, newer = edited(machine), None if newer is None else edited(newer)
     simulation = Simulation(spec, protocol, machine, _workload(spec), trace, catalog.model_beside(spec.service), newer)
     if not spec.writes_as_queries and issubclass(service := catalog.service_class(spec.service), Service):
         simulation.load.may_query = partial(_is_query, ServiceCodec(service))

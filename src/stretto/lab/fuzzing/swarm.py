@@ -15,8 +15,11 @@ from stretto.core.config import Limits, Timeouts
 from stretto.core.results import LARGE
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.faults import (
+    APART_FROM_EDIT,
     APART_FROM_MEMBER,
     CLUSTER_UPGRADE,
+    EDIT,
+    HARMLESS_EDIT,
     LEADER_POWER_CUT,
     LOW_MEMORY,
     MEMBER,
@@ -63,7 +66,7 @@ _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
 
-_EXTRAS = (CLUSTER_UPGRADE, LEADER_POWER_CUT, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
+_EXTRAS = (CLUSTER_UPGRADE, EDIT, HARMLESS_EDIT, LEADER_POWER_CUT, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
 """The faults that `_with_extras` draws."""
 
 _SHARE_OF_ALARMS = 0.15
@@ -77,6 +80,9 @@ _SHARE_OF_AIMED_CUTS = 0.6
 
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
+
+_SHARE_OF_EDITS, _SHARE_OF_HARMLESS_EDITS = 0.12, 0.25
+"""The shares of runs with edits of what calls store, and with edits that must raise no alarm, if the faults are drawn."""
 
 _SHARE_OF_OVERLOAD = 0.08
 """The share of runs with a backlog of requests, if the faults are drawn."""
@@ -185,7 +191,17 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
     if RESTORE in possible and (stream := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
         spec = _with_fault(spec, RESTORE, stream, fixed)
-    return _with_load(spec, fixed)
+    return _with_load(_with_edits(spec, possible, fixed), fixed)
+
+
+def _with_edits(spec: SimulationSpec, possible: list[str], fixed: Fixed) -> SimulationSpec:
+    """Give some runs edits of the service. Those that change its data replace the faults that do not go with them."""
+    random, likely = Random(f"{EDIT}/{spec.seed}"), _likelihood(fixed)
+    if EDIT in possible and random.random() < (likely if fixed.faults else _SHARE_OF_EDITS):
+        spec = _with_fault(_without(spec, APART_FROM_EDIT), EDIT, random, fixed)
+    if HARMLESS_EDIT in possible and random.random() < (likely if fixed.faults else _SHARE_OF_HARMLESS_EDITS):
+        spec = _with_fault(spec, HARMLESS_EDIT, random, fixed)
+    return spec
 
 
 def _with_load(spec: SimulationSpec, fixed: Fixed) -> SimulationSpec:

@@ -36,6 +36,8 @@ class Totals(msgspec.Struct):
     reads_with_time: int = 0
     lost_sent_entries: int = 0
     timers_fired: int = 0
+    outvoted: int = 0
+    refused_starts: int = 0
     seconds: float = 0.0
     runs_by_replicas: dict[int, int] = msgspec.field(default_factory=dict)
     runs_by_durability: dict[str, int] = msgspec.field(default_factory=dict)
@@ -68,6 +70,8 @@ class Totals(msgspec.Struct):
         self.reads_with_time += outcome.reads_with_time
         self.lost_sent_entries += outcome.lost_sent_entries
         self.timers_fired += outcome.timers_fired
+        self.outvoted += outcome.outvoted
+        self.refused_starts += outcome.refused_starts
         self.undecided += outcome.history == UNDECIDED
         self.failed += outcome.violation is not None
         self.runs_by_replicas[spec.replicas] = self.runs_by_replicas.get(spec.replicas, 0) + 1

@@ -8,6 +8,7 @@ from stretto.lab.mutants import (
     deadlines,
     durability,
     early_sends,
+    edits,
     exit_notifications,
     fastpaxos,
     multipaxos,
@@ -47,4 +48,5 @@ MUTANTS: tuple[Mutant, ...] = (
     *rare.MUTANTS,
     *exit_notifications.MUTANTS,
     *quiescence.MUTANTS,
+    *edits.MUTANTS,
 )

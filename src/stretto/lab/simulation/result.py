@@ -78,6 +78,10 @@ class SimulationResult(msgspec.Struct, frozen=True):
     """The reads with a large result and no log entry. Only a run with checks counts them."""
     reads_with_time: int = 0
     """The reads without a log entry that have used the time, and whose time was judged."""
+    outvoted: int = 0
+    """How often a replica has stopped because an edit had changed its data."""
+    refused_starts: int = 0
+    """How often edited code was refused because it would have changed the data of logged calls."""
 
 
 def percentiles(latencies_ns: list[int]) -> Percentiles | None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import cluster_tag_of
@@ -17,9 +17,11 @@ from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, Protoco
 from stretto.core.state_machine import OUT_OF_MEMORY, SKIPPED, NullMachine, StateMachine
 from stretto.core.timers import schedule_of
 from stretto.core.trace import Tracer
+from stretto.lab.models.editions import EditableMachine
 from stretto.lab.simulation.cloud import CloudNetwork
 from stretto.lab.simulation.coverage import Coverage
 from stretto.lab.simulation.durable import DurableMachine
+from stretto.lab.simulation.edits import Edits, TooManyLost
 from stretto.lab.simulation.fabric import FabricNetwork
 from stretto.lab.simulation.faults import APART_FROM_MEMBER, ATTACKER, MEMBER, RESTORE, Faults
 from stretto.lab.simulation.faults.base import FaultTargets, FaultyNetwork
@@ -141,6 +143,8 @@ class Simulation:
         waiting = range(addresses.stop, addresses.stop + (0 if observer is None else len(group)))
         sequencers = range(spec.replicas, spec.replicas + spec.sequencers)
         self.world, network = _world_of(spec, protocol, group, (*sequencers, *addresses, *waiting), trace)
+        edits = Edits(self.world, Random(f"{spec.seed}/edits"), may_change_data=spec.edits_data())
+        self._edits = edits if isinstance(reference, EditableMachine) else None
         self._replicas = [self._replica_host(address, protocol) for address in group]
         self._sequencers = [self.world.add(Machine(self.world, a, spec.sequencer_costs, Random(f"{spec.seed}/{a}"))) for a in sequencers]
         clients = [self.world.add(Machine(self.world, a, spec.client_costs, Random(f"{spec.seed}/{a}"))) for a in addresses]
@@ -188,7 +192,7 @@ class Simulation:
                 self._work_under_faults()
             healed = self._so_far()
             self._settle()
-        except (DamageCopied, _ClusterTagCollision):
+        except (DamageCopied, TooManyLost, _ClusterTagCollision):
             pass
         except Exception as error:
             if not self._is_failed_undo(error):
@@ -316,9 +320,11 @@ class Simulation:
         self._run_until(deadline_ns, what)
 
     def _is_settled(self) -> bool:
-        return not (
-            self._calls.uncommitted or self._laggards() or self._undetected() or self._awaits_newer_version() or self._is_changing()
-        )
+        lags = self._calls.uncommitted or self._laggards()
+        return not (lags or self._undetected() or self._awaits_newer_version() or self._is_changing() or self._unsettled_edit())
+
+    def _unsettled_edit(self) -> str:
+        return "" if self._edits is None else self._edits.unsettled(self.lifecycle)
 
     def _laggards(self) -> list[Address]:
         """The running replicas that have not committed everything that another has committed, or are not in service."""
@@ -335,6 +341,7 @@ class Simulation:
             and state.checkpoint.is_read
             and state.checkpoint.position > since
             and self._logs.differs(address)
+            and not any(machine.node.metrics().get("different_data") for machine in self.lifecycle.running())  # then it may go on
         ]
 
     def _awaits_newer_version(self) -> bool:
@@ -350,6 +357,8 @@ class Simulation:
         return self._members is not None and not self._members.may_change
 
     def _uncommitted(self) -> str:
+        if not (self._calls.uncommitted or self._laggards()) and (problem := self._unsettled_edit()):
+            return f"{problem}: the comparisons"
         return (
             f"{self._calls.uncommitted} accepted results are not committed, replicas {self._laggards()} lag behind, the damage of"
             f" {self._undetected()} is not found{', the newer version is not active' if self._awaits_newer_version() else ''}"
@@ -379,9 +388,8 @@ class Simulation:
         for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
             world.at(_POLL_NS, self._crash_for_good, host)
         clients = [*self.clients, *self.timer_clients]
-        targets = FaultTargets(
-            world, network, self.lifecycle, clients, self._sequencers, self._begin_sequencer, workload, self._renewed, self._members
-        )
+        nodes = self.lifecycle, clients, self._sequencers, self._begin_sequencer
+        targets = FaultTargets(world, network, *nodes, workload, self._renewed, self._members, self._edits)
         begin_degradations(spec.weather, targets, spec.timeouts, f"{spec.seed}/weather")
         return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, targets, f"{spec.seed}/faults")
 
@@ -391,6 +399,7 @@ class Simulation:
         nodes, restored = [replica.node for replica in self.lifecycle.replicas], None if self._backup is None else self._restored
         self._logs = LogObserver(nodes, self._newest, self._committed, restored)
         self._standings = StandingObserver(nodes)
+        self._standings.compares_writes = not self.spec.edits_data()
         self._views = None if self._rules is None else ViewObserver(self._rules, nodes)
         self._logs.distrusted = self._standings.distrusted = self.lifecycle.damaged
         if self.spec.checks:
@@ -496,6 +505,8 @@ class Simulation:
     def _start_nodes(self, protocol: ProtocolDefinition, config: ClusterConfig, machine: Callable[[], StateMachine]) -> None:
         def new_replica(port: Port, start: Start) -> Replica:
             made = self._newer_machine() if self._newer_machine and port.address in (self._renewed or ()) else machine()
+            if self._edits is not None:
+                self._edits.begin_start(port.address, cast(EditableMachine, made))
             if self.spec.costs.execute_ns or self.spec.weather:
                 made = MeteredMachine(made, self.world.machines[port.address])
             if start.membership is None:
@@ -504,6 +515,8 @@ class Simulation:
             else:
                 index = start.membership.replicas.index((f"replica-{port.address}", 1))
                 replica = protocol.replica(port, config.with_members(start.membership), index, made, start)
+            if self._edits is not None:
+                self._edits.end_start(self._replicas[port.address])
             if self._fires_timers and not self._replicas[port.address].crashed:  # a constructor may stop its node
                 self._timer_hosts[port.address].start(replica)
             return replica
@@ -565,6 +578,11 @@ class Simulation:
             self._had_time = True
         if event == "outcomes differ" and "damaged_state" not in self.spec.faults:
             raise Violation("outcomes differ", f"replica {address} at position {details['position']}: {details['results']}")
+        if self._edits is not None and address < len(self._replicas):
+            if "damaged_state" not in self.spec.faults:
+                self._edits.check_alarm(address, event)
+            if event == "stopped" and self._edits.explains_stop(self._replicas[address], self.lifecycle):
+                return
         if event == "stopped" and (address >= len(self._replicas) or not self.lifecycle.had_to_stop(self._replicas[address])):
             who = "replica" if address < len(self._replicas) else "node"
             raise Violation("node stopped", f"{who} {address} says: {details['reason']}")
@@ -639,6 +657,8 @@ class Simulation:
             reads_by_reference=0 if self._calls.replies is None else self._calls.replies.reads_by_reference,
             reads_with_time=self._calls.reads_with_time,
             timers_fired=0 if self._timers is None else self._timers.fired,
+            outvoted=0 if self._edits is None else self._edits.outvoted,
+            refused_starts=0 if self._edits is None else self._edits.refused,
             lost_sent_entries=self._early_sends.lost_entries,
         )
 

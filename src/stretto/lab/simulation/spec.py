@@ -12,10 +12,11 @@ import msgspec
 from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast, Order, Timeouts
 from stretto.core.errors import ConfigurationError
+from stretto.core.write_digest import WRITES_VERSION
 from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.fabric import Fabric
-from stretto.lab.simulation.faults import CLUSTER_UPGRADE, check_names, degradations
+from stretto.lab.simulation.faults import APART_FROM_EDIT, CLUSTER_UPGRADE, EDIT, check_names, degradations
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Links
 from stretto.lab.simulation.thresholds import Thresholds
@@ -134,6 +135,10 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def initial_cluster_version(self) -> int:
         """By default the newest. It is 1 if a fault is to raise it, and for the null service, whose outcomes it cannot change."""
         return self.cluster_version or (1 if CLUSTER_UPGRADE in self.faults or self.service == NULL_SERVICE else CLUSTER_VERSION)
+
+    def edits_data(self) -> bool:
+        """Whether edits change what calls store. Below `WRITES_VERSION`, nothing is promised about that."""
+        return EDIT in self.faults and set(APART_FROM_EDIT).isdisjoint(self.faults) and self.initial_cluster_version() >= WRITES_VERSION
 
     def config(self) -> ClusterConfig:
         """The configuration that the nodes see."""

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 
 from stretto.core.node import Replica, Standing
+from stretto.core.write_digest import outcomes_differ, results_in
 from stretto.lab.verify.logs import Outline, outline_of
 from stretto.lab.verify.violation import Violation
 
@@ -35,6 +36,8 @@ class StandingObserver:
         self._cluster_id: bytes | None = None
         self._leaders: dict[tuple[int, int], dict[int, bytes]] = {}
         """By epoch, view and position, the hash in the log of the view's leader."""
+        self.compares_writes = True
+        """False if edits let replicas store different data on purpose."""
         self._outcomes: dict[tuple[int, bytes], tuple[int, int]] = {}
         """By position and hash, the outcome there, and the replica that had it first."""
 
@@ -120,7 +123,7 @@ class StandingObserver:
         position = state.executed
         outcome = state.outcome_at(position)
         known, other = self._outcomes.setdefault((position, state.log.hash_at(position)), (outcome, index))
-        if outcome != known:
+        if outcomes_differ(outcome, known) if self.compares_writes else results_in(outcome) != results_in(known):
             raise Violation(
-                "outcomes differ", f"replicas {other} and {index} have equal logs and different results up to position {position}"
+                "outcomes differ", f"replicas {other} and {index} have equal logs and different outcomes up to position {position}"
             )

@@ -19,6 +19,8 @@
 - `old_copy`: a disk is exchanged for an older copy of it; `damaged_state`: a state changes without an operation. The replica must notice
   that and stop. Both count as lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
+- `harmless_edit`: the service counts as a user's, so replicas compare their writes, and they restart with edited code that stores the same;
+- `edit`: the edited code stores other data, and is rolled out and taken back at random. It is not injected in runs with `APART_FROM_EDIT`;
 - `cluster_upgrade`: the cluster begins at cluster version 1, and an operator raises that;
 - `low_memory`: a replica nears its memory limit, which raises the memory alarm for a while;
 - `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It is not injected in runs
@@ -53,6 +55,7 @@ from stretto.lab.simulation.faults.crashes import (
     Terminate,
 )
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
+from stretto.lab.simulation.faults.edits import Edit, HarmlessEdit
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import (
     ClockDrift,
@@ -99,6 +102,10 @@ LEADER_POWER_CUT = "leader_power_cut"
 RESTORE = "restore"
 """A run with this fault has two clusters: the original and the restored one."""
 
+EDIT, HARMLESS_EDIT = "edit", "harmless_edit"
+APART_FROM_EDIT = (MEMBER, OLD_FILE, RESTORE, CLUSTER_UPGRADE, "roll_out", "old_copy", "damaged_state")
+"""No edit changes the data in runs with these faults, whose checks need all replicas to have the same."""
+
 OF_SECONDS = ("clocks_set", "sleep", "paused_vm")
 """The faults that show only in runs of many seconds."""
 
@@ -140,6 +147,8 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     LOW_MEMORY: (LowMemory,),
     CLUSTER_UPGRADE: (ClusterUpgrade,),
     LEADER_POWER_CUT: (LeaderPowerCut,),
+    HARMLESS_EDIT: (HarmlessEdit,),
+    EDIT: (Edit,),
 }
 """Every fault by its name."""
 

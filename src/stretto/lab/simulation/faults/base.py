@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from stretto.core.node import Address
+from stretto.lab.simulation.edits import Edits
 from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.members import Members
 from stretto.lab.simulation.network import GROUP, Deliver, Network
@@ -53,7 +54,7 @@ class FaultTargets:
     """The targets of faults: the network, the replicas' machines and their lifecycle, and the machines of sequencers and clients.
 
     `draw_operation` draws an operation of the service. `renewed`: the replicas that have newer code of it; None if there is none.
-    `members`: None if they do not change.
+    `members`: None if they do not change. `edits`: None if the code is not edited.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class FaultTargets:
         draw_operation: Callable[[Random], bytes] = lambda random: b"",
         renewed: set[Address] | None = None,
         members: Members | None = None,
+        edits: Edits | None = None,
     ) -> None:
         self.world = world
         self.network = network
@@ -78,6 +80,7 @@ class FaultTargets:
         self.draw_operation = draw_operation
         self.renewed = renewed
         self.members = members
+        self.edits = edits
         self.machines = [*lifecycle.replicas, *sequencers, *clients]
 
 

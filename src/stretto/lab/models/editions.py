@@ -1,0 +1,36 @@
+"""The editions of a simulated service, which differ in the fees that its calls book; see `stretto.lab.models.edited_service`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple, Protocol, runtime_checkable
+
+
+class Fees(NamedTuple):
+    """What a call books."""
+
+    added: int = 1
+    """It is added to a sum, so a difference lasts."""
+    assigned: int = 1
+    """It replaces the last one, so a later call can remove a difference."""
+
+
+class Edition(NamedTuple):
+    """The code on a machine."""
+
+    number: int = 0
+    """It stands for the fingerprint."""
+    fees: Fees = Fees()
+    accepts_loss: bool = False
+    """Whether the operator has set STRETTO_ACCEPT_EDIT."""
+
+
+@runtime_checkable
+class EditableMachine(Protocol):
+    """A state machine that can run any edition."""
+
+    def install(self, edition: Edition, book: Callable[[int], Fees | None]) -> None:
+        """Run this edition. `book(entropy)` returns the fees of a call that has written, if it has any."""
+
+    def booked(self) -> tuple[int, ...]:
+        """The data that the fees have left."""

@@ -1,0 +1,49 @@
+"""Bugs in the comparison of writes: an edit must not split the data silently, and sound replicas must not stop."""
+
+from __future__ import annotations
+
+from stretto.lab.mutants.hunters import Hunter, steady
+from stretto.lab.mutants.mutant import Mutant
+
+_COMPARISON = "stretto.replication.recovery.write_comparison"
+
+
+def _hunter(faults: str, durability: str = "disk") -> Hunter:
+    settings = ("think_ns=20000000", "fault_ns=1000000000", "settle_ns=10000000000")
+    return steady(faults, *settings, protocol="adaptive", durability=durability, operations=150)
+
+
+MUTANTS = (
+    Mutant(
+        "writes-not-compared",
+        "A replica investigates an outcome with its own results and another write digest",
+        "stretto.replication.recovery.divergence",
+        "self.writes.suspect(member, position)",
+        "pass",
+        _hunter("edit"),
+    ),
+    Mutant(
+        "outvoted-replica-in-memory-stops",
+        "A replica without a disk never stops over its writes",
+        _COMPARISON,
+        " and self.port.durable",
+        "",
+        _hunter("edit", "memory"),
+    ),
+    Mutant(
+        "difference-never-ends",
+        "A replica stops reporting a difference once the data is equal again",
+        _COMPARISON,
+        "del self._differences[peer]",
+        "pass",
+        _hunter("edit"),
+    ),
+    Mutant(
+        "write-digest-not-rolled-back",
+        "The write digests of entries that are rolled back are forgotten",
+        "stretto.replication.rsm.state",
+        "self._writes.truncate(position)",
+        "pass",
+        _hunter("harmless_edit,reordering,loss"),
+    ),
+)

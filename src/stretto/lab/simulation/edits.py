@@ -1,0 +1,163 @@
+"""The code on each simulated machine, the operator who deploys it, and the checks of what the replicas make of an edit.
+
+- No false alarm: replicas report different data, stop over it, or refuse a start, only after some call has run with two different fees.
+- A replica without a disk never stops over its data, and stops alone never leave more than f replicas without their state.
+- No silent split: once the faults are healed, different data is reported, and a clear minority has stopped or is not ready.
+- A report ends when the data is equal again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from random import Random
+from typing import Any
+
+from stretto.core.node import Address
+from stretto.lab.models.editions import EditableMachine, Edition, Fees
+from stretto.lab.simulation.lifecycle import Lifecycle
+from stretto.lab.simulation.world import Machine, World
+from stretto.lab.support.distributions import log_uniform
+from stretto.lab.verify.violation import Violation
+
+_CALLS_PER_FEE = (1, 5, 30)
+"""One of these is drawn for a run. If the edited method is rare, a rollout gets far before the first difference."""
+
+_REPAIR_NS = 100_000, 50_000_000
+"""The shortest and the longest time until the operator starts a replica that has stopped."""
+
+
+class TooManyLost(Exception):
+    """A replica was outvoted just when faults had taken the state of f others. The run ends without a verdict."""
+
+
+class Edits:
+    """The editions of one run. `may_change_data`: whether they may book different fees."""
+
+    def __init__(self, world: World, random: Random, *, may_change_data: bool) -> None:
+        self.may_change_data = may_change_data
+        self.editions: dict[Address, Edition] = {}
+        """The files on each machine, which its next start loads; the first edition if it is missing here."""
+        self.outvoted = 0
+        """How often a replica has stopped over its data."""
+        self.refused = 0
+        """How often a start with edited code was refused."""
+        self._world = world
+        self._random = random
+        self._calls_per_fee = random.choice(_CALLS_PER_FEE)
+        self._fees: dict[int, Fees] = {}  # by the entropy of a call, those of its first execution
+        self._may_differ = False  # whether a call has run with two different fees
+        self._started: dict[Address, Edition] = {}  # that of the last start which was not refused
+        self._starting: Address | None = None
+        self._stopped: set[Address] = set()  # outvoted, and not known to have recovered
+        self._awaiting_operator: set[Address] = set()
+
+    def edition_at(self, address: Address) -> Edition:
+        return self.editions.get(address, Edition())
+
+    def begin_start(self, address: Address, machine: EditableMachine) -> None:
+        """A replica is about to be built with this state machine."""
+        edition, self._starting = self.edition_at(address), address
+        machine.install(edition, partial(self._book, edition.fees))
+
+    def end_start(self, host: Machine) -> None:
+        """The replica has been built, or has stopped itself meanwhile."""
+        self._starting = None
+        if not host.crashed:
+            self._started[host.address] = self.edition_at(host.address)
+
+    def _book(self, fees: Fees, entropy: int) -> Fees | None:
+        if entropy % self._calls_per_fee:
+            return None
+        self._may_differ |= self._fees.setdefault(entropy, fees) != fees
+        return fees
+
+    # Reports
+
+    def check_alarm(self, address: Address, event: str) -> None:
+        """Raise Violation if a replica reports different data although all have executed each call alike."""
+        if event in ("data differs", "replay stored other data") and not self._may_differ:
+            raise Violation("false alarm", f"replica {address} reports '{event}', and no call has run with two editions")
+
+    def explains_stop(self, host: Machine, lifecycle: Lifecycle) -> bool:
+        """Whether an edit is why this replica stops. The operator then starts it again. Raises Violation if it had to go on."""
+        address = host.address
+        if not self._may_differ:
+            return False
+        if address == self._starting:
+            if self.edition_at(address).number == self._started.get(address, Edition()).number:
+                return False
+            self.refused += 1
+            start = self._start_refused
+        elif _is_outvoted(host):
+            self._check_stop(host, lifecycle)
+            self.outvoted += 1
+            start = self._start_outvoted
+        else:
+            return False
+        self._awaiting_operator.add(address)
+        self._world.at(self._world.now_ns + int(log_uniform(self._random, *_REPAIR_NS)), start, host, lifecycle)
+        return True
+
+    def _check_stop(self, host: Machine, lifecycle: Lifecycle) -> None:
+        if not host.durable:
+            raise Violation("state given up", f"replica {host.address} has no disk, and has stopped over its data")
+        lost = lifecycle.lost_state() | {host.address}
+        self._stopped = self._stopped & lost | {host.address}
+        if len(self._stopped) > lifecycle.max_lost:
+            raise Violation("majority stopped", f"replicas {sorted(self._stopped)} have all stopped over their data")
+        if len(lost) > lifecycle.max_lost:
+            raise TooManyLost
+        lifecycle.lose_state(host)
+
+    # The operator
+
+    def _start_refused(self, host: Machine, lifecycle: Lifecycle) -> None:
+        """Follow the refusal's advice: go back to the previous code, or accept the change."""
+        accepted = self.edition_at(host.address)._replace(accepts_loss=True)
+        self._start(host, lifecycle, self._random.choice((self._started.get(host.address, Edition()), accepted)))
+
+    def _start_outvoted(self, host: Machine, lifecycle: Lifecycle) -> None:
+        """Give the replica the code that most others run. Its data has been set aside."""
+        running = Counter(self._started[other.address] for other in lifecycle.running())
+        self._start(host, lifecycle, max(running, key=running.__getitem__, default=Edition()))
+
+    def _start(self, host: Machine, lifecycle: Lifecycle, edition: Edition) -> None:
+        self._awaiting_operator.discard(host.address)
+        self.editions[host.address] = edition
+        lifecycle.restart(host)
+
+    # The end of a run
+
+    def unsettled(self, lifecycle: Lifecycle) -> str:
+        """What the replicas have yet to do about their data; empty if nothing. They must have committed the same log."""
+        if self._awaiting_operator:
+            return f"replicas {sorted(self._awaiting_operator)} keep stopping"
+        data = {host: host.node.state.machine.booked() for host in lifecycle.running()}
+        reporting = sorted(host.address for host in data if _different_data(host))
+        if len(set(data.values())) < 2:
+            return f"replicas {reporting} report a difference that has ended" if reporting and not lifecycle.damaged else ""
+        if not reporting:
+            return f"no replica reports that their data differs ({[*data.values()]})"
+        votes = Counter(booked for host, booked in data.items() if _has_own_state(host))
+        majority = [booked for booked, count in votes.items() if count > len(lifecycle.replicas) // 2]
+        ignored = [host.address for host, booked in data.items() if majority and booked not in majority and _passes_as_sound(host)]
+        return f"replicas {ignored} are outvoted, and go on" if ignored else ""
+
+
+def _different_data(host: Machine) -> dict[str, Any]:
+    return host.node.metrics().get("different_data") or {}
+
+
+def _is_outvoted(host: Machine) -> bool:
+    return bool(_different_data(host).get("is_outvoted"))
+
+
+def _passes_as_sound(host: Machine) -> bool:
+    """Whether a rollout would go on after this running replica."""
+    return host.durable or not _is_outvoted(host)
+
+
+def _has_own_state(host: Machine) -> bool:
+    """Whether a replica's state is no unconfirmed copy, and no replay has changed it."""
+    return bool(host.node.transfer.copied_from == host.node.group.index)

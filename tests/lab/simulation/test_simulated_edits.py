@@ -1,0 +1,56 @@
+"""Simulated replicas restart with edited code, and a run fails if they raise a false alarm or miss a difference."""
+
+import msgspec
+import pytest
+
+from stretto.lab.cli.fuzz import run_spec
+from stretto.lab.fuzzing.swarm import draw_spec
+from stretto.lab.fuzzing.totals import Totals
+from stretto.lab.simulation.faults.base import Strength
+from stretto.lab.simulation.spec import SimulationSpec
+from stretto.replication.recovery.write_comparison import WriteComparison
+
+pytestmark = pytest.mark.thorough
+
+STORE = "stretto.apps.kv:KeyValueStore"
+SEED = 0
+
+
+def spec_with(fault, **changes):
+    spec = SimulationSpec("adaptive", STORE, operations=120, think_ns=10_000_000, durability="disk", settle_ns=3_000_000_000, seed=SEED)
+    return msgspec.structs.replace(spec, faults=(fault,), strengths={fault: Strength(duration=0.1)}, **changes)
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_a_minority_with_a_disk_stops_and_the_totals_count_it(replicas):
+    result, totals = run_spec(spec_with("edit", replicas=replicas)), Totals(["adaptive"], STORE, SEED)
+    totals.add(result)
+    assert result.violation is None
+    assert totals.faults["edit"] > 0
+    assert totals.outvoted > 0
+
+
+def test_replicas_in_memory_report_a_difference_and_go_on():
+    result = run_spec(spec_with("edit", durability="memory"))
+    assert (result.violation, result.outvoted) == (None, 0)
+    assert result.events["data differs"] > 0
+
+
+def test_harmless_edits_raise_no_alarm_though_writes_are_compared(monkeypatch):
+    spec = spec_with("harmless_edit")
+    result = run_spec(spec)
+    assert (result.violation, result.struck["harmless_edit"] > 0) == (None, True)
+    digests = iter(range(1 << 30))
+    monkeypatch.setattr("stretto.services.write_digest.ServiceDigester.changes", lambda _, entries: [next(digests) for _ in entries])
+    assert run_spec(spec).violation.kind == "outcomes differ"
+
+
+def test_a_silent_split_is_a_violation(monkeypatch):
+    monkeypatch.setattr(WriteComparison, "suspect", lambda *_: None)
+    assert "no replica reports that their data differs" in run_spec(spec_with("edit")).violation.description
+
+
+def test_a_plain_fuzz_draws_edits_of_data_for_three_and_five_replicas():
+    specs = [draw_spec("adaptive", STORE, seed) for seed in range(600)]
+    drawn = {(spec.replicas, spec.durability) for spec in specs if spec.edits_data()}
+    assert drawn >= {(3, "disk"), (3, "memory"), (5, "disk"), (5, "memory")}
