@@ -58,3 +58,7 @@ def test_power_cuts_lose_writes_without_syncs(guest, file_system):
 
 def test_the_chart_runs_under_a_kubelet(guest):
     guest.run("chart.py")
+
+
+def test_a_rollout_of_an_edit_of_stored_data_sticks_and_is_rolled_back(guest):
+    guest.run("edited_chart.py")

@@ -16,6 +16,13 @@ mkdir -p "$(dirname "$service")"
 sed '0,/^    @query$/s//&\n    def added(self) -> int:\n        return 3\n\n&/' "/$service" >"$service"
 tar -cf edit.tar --mode a+rX opt
 
+# The images example.com/shop have a user's service. In v2, a method stores other data.
+shop=opt/stretto/lib/python3.13/site-packages/shop.py
+cp /source/tests/guest/inside/shop.py "$shop"
+tar -cf shop-v1.tar --mode a+rX "$shop"
+sed -i 's/^FEE = 0$/FEE = 5/' "$shop"
+tar -cf shop-v2.tar --mode a+rX "$shop"
+
 # Prints the configuration of an image with these layers.
 config() {
     cat <<END
@@ -29,10 +36,14 @@ END
 }
 config layer.tar >config.json
 config layer.tar edit.tar >edited.json
+config layer.tar shop-v1.tar >shop-v1.json
+config layer.tar shop-v2.tar >shop-v2.json
 cat >manifest.json <<END
 [
   { "Config": "config.json", "RepoTags": ["example.com/orders:v1", "example.com/orders:v2"], "Layers": ["layer.tar"] },
-  { "Config": "edited.json", "RepoTags": ["example.com/orders:v3"], "Layers": ["layer.tar", "edit.tar"] }
+  { "Config": "edited.json", "RepoTags": ["example.com/orders:v3"], "Layers": ["layer.tar", "edit.tar"] },
+  { "Config": "shop-v1.json", "RepoTags": ["example.com/shop:v1"], "Layers": ["layer.tar", "shop-v1.tar"] },
+  { "Config": "shop-v2.json", "RepoTags": ["example.com/shop:v2"], "Layers": ["layer.tar", "shop-v2.tar"] }
 ]
 END
-tar -cf /image.tar manifest.json config.json edited.json layer.tar edit.tar
+tar -cf /image.tar manifest.json config.json edited.json shop-v?.json layer.tar edit.tar shop-v?.tar

@@ -62,43 +62,44 @@ def gateway_address():
     return next(pod.address for pod in get_pods("http").values() if pod.is_ready)
 
 
+def call(address, method, **arguments):
+    """The result of a call through the HTTP gateway at this address, which must succeed."""
+    password = Path("password").read_text().strip()
+    headers = {"Host": "orders-http", "Authorization": f"Bearer {password}", "Content-Type": "application/json"}
+    with closing(HTTPConnection(address, 8080, timeout=WAIT_S)) as connection:
+        connection.request("POST", f"/call/{method}", json.dumps(arguments), headers)
+        reply = connection.getresponse()
+        assert reply.status == 200, reply.read()
+        return json.load(reply)["result"]
+
+
 class Writer:
     """Writes numbered keys through the HTTP gateway. Every call must succeed."""
 
     def __init__(self):
-        password = Path("password").read_text().strip()
-        self._headers = {"Host": "orders-http", "Authorization": f"Bearer {password}", "Content-Type": "application/json"}
         self._keys = []
 
     def write(self):
         key = b64encode(b"key %d" % len(self._keys)).decode()
-        self._call(gateway_address(), "put", key=key, value=key)
+        call(gateway_address(), "put", key=key, value=key)
         self._keys.append(key)
 
     def read_back(self):
         address = gateway_address()
-        assert [self._call(address, "get", key=key) for key in self._keys] == self._keys
+        assert [call(address, "get", key=key) for key in self._keys] == self._keys
         log(f"read back {len(self._keys)} keys")
 
-    def _call(self, address, method, **arguments):
-        with closing(HTTPConnection(address, 8080, timeout=WAIT_S)) as connection:
-            connection.request("POST", f"/call/{method}", json.dumps(arguments), self._headers)
-            reply = connection.getresponse()
-            assert reply.status == 200, reply.read()
-            return json.load(reply)["result"]
 
-
-def install():
-    _, create_secrets, install_chart, begin, greet, *_ = manual_blocks("sh")
+def install(options=""):
+    """Install the chart with these further options of Helm, and bootstrap the cluster."""
+    _, create_secrets, install_chart, begin, *_ = manual_blocks("sh")
     [values] = manual_blocks("yaml")
     Path("orders.yaml").write_text(values)
     Path("guest.yaml").write_text(json.dumps(GUEST_VALUES))
     sh(create_secrets)
-    sh(f"{install_chart.strip()} --values guest.yaml")
+    sh(f"{install_chart.strip()} --values guest.yaml {options}")
     wait_for(lambda: sum(pod.is_running for pod in get_pods("replica").values()) == REPLICAS, "the replicas run")
     log(sh(begin).strip())
-    assert sh(greet).split()[-1] == "hello"
-    wait_for(all_are_ready, "the pods are ready")
 
 
 def write_until_replaced(writer, old_pods):
@@ -131,6 +132,9 @@ def main():
     start_kubernetes(volumes=REPLICAS)
     log("installing the chart")
     install()
+    greet = manual_blocks("sh")[4]
+    assert sh(greet).split()[-1] == "hello"
+    wait_for(all_are_ready, "the pods are ready")
     writer = Writer()
 
     log("deleting a pod")
