@@ -257,7 +257,7 @@ async def cancel_itself():
     await hang()
 
 
-@pytest.mark.parametrize(("failure", "text"), [(hang, "TimeoutError"), (cancel_itself, "CancelledError"), (print, "no awaitable")])
+@pytest.mark.parametrize(("failure", "text"), [(hang, "TimeoutError"), (cancel_itself, "CancelledError"), (print, "TypeError")])
 def test_a_task_repeats_a_handler_that_did_not_run_to_its_end(embedded, client, caplog, failure, text):
     async def program(cluster):
         async with work_async(
@@ -270,6 +270,20 @@ def test_a_task_repeats_a_handler_that_did_not_run_to_its_end(embedded, client, 
     put(client, "q")
     run(embedded, program)
     assert text in caplog.text
+
+
+def test_a_shutdown_of_all_tasks_stops_a_worker_whose_block_is_never_left(embedded, client):
+    begun = asyncio.Event()
+    block = work_async(stretto.connect_async(embedded), "q", lambda job: begun.set() or hang())
+
+    async def main():
+        await block.__aenter__()
+        await begun.wait()
+
+    put(client, "q")
+    asyncio.run(main())
+    embedded.advance(1.5)
+    assert client.call(Queues.take_job, "q", 1_000).attempt == 2
 
 
 @pytest.mark.parametrize("is_at_its_end", [False, True])

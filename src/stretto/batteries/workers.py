@@ -16,7 +16,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from enum import Enum
 from inspect import isasyncgen, isawaitable, iscoroutine, iscoroutinefunction, isgenerator
 from math import inf
@@ -64,15 +64,12 @@ def _sources(queue: str, handler: object, limit: int, timeout: float) -> list[_S
     return [_Source(name, limit, {**common, "retry": 1, "backoff": 1.6}), _Source(name + DEAD, max(limit // 2, 1), {**common, "retry": 60})]
 
 
-def _log_failure(source: _Source, job: Job | None, error: BaseException) -> None:
-    if job is None:
-        logger.warning("cannot take a job of the queue %r, will retry: %s: %s", source.queue, type(error).__name__, error)
-    else:
-        logger.warning("attempt %d of job %d of the queue %r failed, will retry", job.attempt, job.number, source.queue, exc_info=error)
+def _log_failed_take(source: _Source, error: Exception) -> None:
+    logger.warning("cannot take a job of the queue %r, will retry: %s: %s", source.queue, type(error).__name__, error)
 
 
-class _Ended(Exception):
-    """Stops a loop, since its block has ended or its client is closed."""
+def _log_failed_job(job: Job, error: BaseException) -> None:
+    logger.warning("attempt %d of job %d of the queue %r failed, will retry", job.attempt, job.number, job.queue, exc_info=error)
 
 
 @async_block
@@ -110,6 +107,7 @@ class _AsyncWorker:
         self._slots = asyncio.Semaphore(limit)
         self._loops: list[asyncio.Task[None]] = []
         self._busy: set[asyncio.Task[None]] = set()  # the loops that have a job
+        self._owner = asyncio.current_task()
         self._has_ended = False
 
     def start(self, source: _Source) -> None:
@@ -125,67 +123,72 @@ class _AsyncWorker:
             await asyncio.wait(running)
 
     async def _loop(self, source: _Source, waiter: asyncio.Lock) -> None:
-        task, job = asyncio.current_task(), None
-        assert task is not None
-        while not self._has_ended and not task.cancelling():
-            had_job, job = job is not None, None
+        while not self._has_ended:
             try:
-                async with AsyncExitStack() as stack:
-                    if had_job:
-                        await self._slots.acquire()
-                        job = await self._take(source, stack)
-                    if job is None:
-                        async with waiter:
-                            job = await self._wait_for_job(source, stack)
-                    self._busy.add(task)
-                    await self._handle(job)
-            except _Ended:
+                await self._wait_and_run(source, waiter)
+                while not self._has_ended:
+                    await self._slots.acquire()
+                    await self._run(source)
+            except NoJob:
+                pass
+            except ClusterClosed:
                 return
-            except (Exception, asyncio.CancelledError) as error:  # a handler may await something that others cancel
-                if not task.cancelling():
-                    _log_failure(source, job, error)
-            finally:
-                self._busy.discard(task)
+            except Exception as error:
+                _log_failed_take(source, error)
 
-    async def _handle(self, job: Job) -> None:
-        """The handler gets a task of its own. Otherwise, whatever cancels its task would stop the loop."""
-        result: object = self._handler(job)
-        if not isawaitable(result):
-            raise TypeError("the handler of work_async returned no awaitable; pass an async function, or use work")
-        async with asyncio.timeout(self._timeout):
-            await asyncio.ensure_future(result)
+    async def _wait_and_run(self, source: _Source, waiter: asyncio.Lock) -> None:
+        """Become the queue's waiter, and run one job. The next loop becomes the waiter as soon as that job is taken."""
 
-    async def _wait_for_job(self, source: _Source, stack: AsyncExitStack) -> Job:
-        async def attempt() -> tuple[Job | None, float]:
+        async def attempt() -> tuple[bool, float]:
             try:
                 async with asyncio.timeout(_SLOT_TIMEOUT_S):
                     await self._slots.acquire()
             except TimeoutError:
                 wait.close()
                 await self._slots.acquire()
-            return await self._take(source, stack), _POLL_S
-
-        while True:
             try:
-                with closing(wait := AsyncWait(topic_of(source.queue), topic_of(source.queue))):
-                    while (job := await wait.attempt(self._cluster, attempt)) is None:
-                        pass
-                return job
-            except ClusterClosed:
-                raise _Ended from None
-            except Exception as error:
-                _log_failure(source, None, error)
-                await asyncio.sleep(_POLL_S)
+                await self._run(source, on_taken=waiting.close)
+            except NoJob:
+                return False, _POLL_S
+            return True, 0
 
-    async def _take(self, source: _Source, stack: AsyncExitStack) -> Job | None:
-        """With a slot, take a job. Closing `stack` ends that job and then frees the slot. Without a job, the slot is freed at once."""
-        with suppress(NoJob):
-            async with AsyncExitStack() as held:
-                held.callback(self._slots.release)
-                job = await held.enter_async_context(take_async(self._cluster, source.queue, **source.options))
-                stack.push_async_exit(held.pop_all())
-                return job
-        return None
+        with ExitStack() as waiting:
+            await waiter.acquire()
+            waiting.callback(waiter.release)
+            wait = waiting.enter_context(closing(AsyncWait(topic_of(source.queue), topic_of(source.queue))))
+            try:
+                while not await wait.attempt(self._cluster, attempt):
+                    pass
+            except ClusterClosed:
+                raise
+            except Exception:
+                await asyncio.sleep(_POLL_S)  # as the waiter, so that the other loops do not repeat the call meanwhile
+                raise
+
+    async def _run(self, source: _Source, on_taken: Callable[[], object] = lambda: None) -> None:
+        """With a slot, take a job and run it, and then free the slot. Raises only if it gets no job, or if the worker is stopped."""
+        task, job = asyncio.current_task(), None
+        assert task is not None
+        try:
+            async with take_async(self._cluster, source.queue, **source.options) as job:
+                on_taken()
+                self._busy.add(task)
+                async with asyncio.timeout(self._timeout):
+                    await self._handler(job)
+        except (Exception, asyncio.CancelledError) as error:
+            if job is None or (isinstance(error, asyncio.CancelledError) and self._is_stopped(task)):
+                raise
+            _log_failed_job(job, error)
+        finally:
+            self._busy.discard(task)
+            self._slots.release()
+        while task.cancelling() and not self._is_stopped(task):  # a handler's leftover would turn later timeouts into cancellations
+            task.uncancel()
+
+    def _is_stopped(self, task: asyncio.Task[None]) -> bool:
+        """Whether a loop was cancelled by `stop`, or by a shutdown of all tasks. Any other cancellation is a failure of its handler."""
+        is_shutdown = self._owner is None or self._owner.done() or self._owner.cancelling() > 0
+        return task.cancelling() > 0 and (self._has_ended or is_shutdown)
 
 
 @block
@@ -238,57 +241,63 @@ class _Worker:
             logger.warning("a worker's block ends while a handler still runs, after %g s; give the handler's calls timeouts", timeout_s)
 
     def _loop(self, source: _Source, waiter: Lock) -> None:
-        job = None
         while not self._has_ended.is_set():
-            had_job, job = job is not None, None
             try:
-                with ExitStack() as stack:
-                    if had_job:
-                        self._slots.acquire()
-                        job = self._take(source, stack)
-                    if job is None:
-                        with waiter:
-                            job = self._wait_for_job(source, stack)
-                    _check_result(self._handler(job))
-            except _Ended:
+                self._wait_and_run(source, waiter)
+                while not self._has_ended.is_set():
+                    self._slots.acquire()
+                    self._run(source)
+            except NoJob:
+                pass
+            except ClusterClosed:
                 return
-            except BaseException as error:  # a `sys.exit` would end only this thread, silently
-                _log_failure(source, job, error)
+            except Exception as error:
+                _log_failed_take(source, error)
 
-    def _wait_for_job(self, source: _Source, stack: ExitStack) -> Job:
-        def attempt() -> tuple[Job | None, float]:
+    def _wait_and_run(self, source: _Source, waiter: Lock) -> None:
+        def attempt() -> tuple[bool, float]:
             if not self._slots.acquire(_SLOT_TIMEOUT_S):
                 wait.close()
                 self._slots.acquire()
-            return self._take(source, stack), _POLL_S
-
-        while not self._has_ended.is_set():
-            wait = self._waits[source.queue] = Wait(topic_of(source.queue), topic_of(source.queue))
             try:
-                with closing(wait):
-                    while (job := wait.attempt(self._cluster, attempt)) is None:
-                        pass
-                return job
-            except (_Ended, ClusterClosed):
-                break
-            except Exception as error:
-                _log_failure(source, None, error)
+                self._run(source, on_taken=waiting.close)
+            except NoJob:
+                return False, _POLL_S
+            return True, 0
+
+        with ExitStack() as waiting:
+            waiting.enter_context(waiter)
+            wait = self._waits[source.queue] = waiting.enter_context(closing(Wait(topic_of(source.queue), topic_of(source.queue))))
+            try:
+                while not wait.attempt(self._cluster, attempt):
+                    pass
+            except ClusterClosed:
+                raise
+            except Exception:
                 self._has_ended.wait(_POLL_S)
-        raise _Ended
+                raise
 
-    def _take(self, source: _Source, stack: ExitStack) -> Job | None:
-        with suppress(NoJob), ExitStack() as held:
-            held.callback(self._slots.release)
-            self._check_running()
-            job = held.enter_context(take(self._cluster, source.queue, **source.options))
-            self._check_running()
-            stack.push(held.pop_all())
-            return job
-        return None
+    def _run(self, source: _Source, on_taken: Callable[[], object] = lambda: None) -> None:
+        job = None
+        try:
+            if not self._has_ended.is_set():
+                with take(self._cluster, source.queue, **source.options) as job:
+                    on_taken()
+                    if self._has_ended.is_set():
+                        raise _Ended
+                    _check_result(self._handler(job))
+        except _Ended:
+            pass
+        except BaseException as error:  # a `sys.exit` would end only this thread, silently
+            if job is None:
+                raise
+            _log_failed_job(job, error)
+        finally:
+            self._slots.release()
 
-    def _check_running(self) -> None:
-        if self._has_ended.is_set():
-            raise _Ended
+
+class _Ended(Exception):
+    """Returns a job that has come after the end of the block."""
 
 
 def _check_result(result: object) -> None:
