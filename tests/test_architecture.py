@@ -41,6 +41,7 @@ OUTSIDE_THE_RULES = {
     "stretto.services.deep_stack",
     "stretto.services.edits.project",
     "stretto.services.interruption",
+    "stretto.services.values.dates",
 }
 """Parts of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
 CORE_DEPENDENCIES = {"msgspec"}

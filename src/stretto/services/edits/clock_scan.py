@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache, partial
-from random import Random, SystemRandom
+from random import Random
 from types import BuiltinFunctionType, ClassMethodDescriptorType, CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
@@ -154,8 +154,9 @@ def _has_output_name(call: ast.Call) -> bool:
 def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
     """What to use instead of a function; None unless it is a clock, local time or a source of randomness."""
     function = unwrapped(function)
-    if function is SystemRandom or (function is Random and (call is None or _omits(call, 0, "x"))):
-        return _OWN_RANDOM
+    if _is_generator_class(function):
+        has_seed = function is Random and call is not None and not _omits(call, 0, "x")  # SystemRandom ignores a seed
+        return None if has_seed else _OWN_RANDOM
     if type(function) not in (FunctionType, BuiltinFunctionType, ClassMethodDescriptorType):
         return None
     name = f"{getattr(function, '__module__', None) or ''}.{function.__qualname__}".lstrip(".")
@@ -165,6 +166,10 @@ def _remedy_for(function: Any, call: ast.Call | None = None) -> str | None:
     if _LOCAL_TIME.fullmatch(name) and (call is None or _omits(call, 1, "tz")):
         return _NAMED_ZONE
     return _OWN_RANDOM if _RANDOM.fullmatch(name) else None
+
+
+def _is_generator_class(target: Any) -> bool:
+    return type(target) is type and issubclass(target, Random) and target.__module__ == "random"
 
 
 def _mentions_zone_method(code: CodeType) -> bool:
@@ -190,7 +195,7 @@ def _omits(call: ast.Call, index: int, name: str) -> bool:
 
 def _callees(target: Any, owner: type, call: ast.Call | None = None) -> Iterator[tuple[str, Any, type]]:
     """Yield what a call of `target` runs: a description unless that is the target itself, the function, and the class of its `self`."""
-    if not is_class(target) or target is Random or target is SystemRandom:
+    if not is_class(target) or _is_generator_class(target):
         yield "", target, owner
         return
     yield f"{target.__name__}.__post_init__", attribute_of(target, "__post_init__"), target

@@ -1,6 +1,8 @@
 """Subclasses of `date` and `datetime`, as pandas, pendulum and freezegun make them. msgspec encodes only the exact classes.
 
 Freezegun also replaces the two names in every module, msgspec's included. So a class is recognised by its bases, and not by those names.
+
+All services share msgspec's encoders, whose hook cannot know its caller. So a context variable carries the rule of the cluster version.
 """
 
 from __future__ import annotations
