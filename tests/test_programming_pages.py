@@ -7,8 +7,10 @@ import shutil
 import socket
 import subprocess
 import sys
+from datetime import datetime
 from pathlib import Path
 from textwrap import dedent
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -169,6 +171,38 @@ def test_recurring_job_is_queued_at_each_full_period_and_does_not_pile_up():
     for pause_s in (2, 600):
         reports.advance(pause_s)
         assert reports.count_jobs("report") == 1
+
+
+def test_recurring_job_does_not_pile_up_behind_a_failing_worker():
+    reports = service_of("timers", "Reports")
+    reports.schedule("report", 60)
+    for attempt in range(1, 5):
+        reports.advance(120)
+        job = reports.take_job("report", 1_000)
+        assert (job.number, job.attempt) == (1, attempt)
+        reports.return_job(job.number, job.attempt, 100_000)
+    assert reports.finish_job(job.number, job.attempt)
+    assert reports.count_jobs("report") == 0
+    reports.advance(60)
+    assert reports.count_jobs("report") == 1
+
+
+@pytest.mark.thorough
+def test_daily_timer_keeps_its_local_time_through_a_year(caplog):
+    names = {"__name__": __name__}
+    exec(next(code for _, code in blocks(page("how-to/timers")) if "class Digests(" in code), names)
+    fired, zone = [], ZoneInfo("America/New_York")
+
+    class Observed(names["Digests"]):
+        def _send(self, key):
+            fired.append(datetime.fromtimestamp(self.now_ns // 10**9, zone))
+            super()._send(key)
+
+    digests = local(Observed)
+    digests.schedule(zone.key)
+    digests.advance(365 * 86_400)
+    assert {at.time().isoformat() for at in fired} == {"09:00:00"}
+    assert (len(fired), len({at.date() for at in fired}), len({at.utcoffset() for at in fired}), caplog.messages) == (365, 365, 2, [])
 
 
 @pytest.mark.thorough
