@@ -1,10 +1,13 @@
 """A follower sends events before it learns of their commit, but only those that no view change can lose."""
 
+from random import Random
+
 import pytest
 
 from publishing_services import Shop
 from stretto.catalog import protocol
 from stretto.protocols.adaptive.path_choice import PathChoice
+from stretto.replication.clients.subscriber import Subscriber
 from stretto.replication.messages import Heartbeat, Prepare, PrepareOk, Published, Request, Subscribe
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Stage
@@ -135,3 +138,28 @@ def test_the_leader_announces_its_sync_at_most_once_a_round_trip():
         cluster.order_on_the_slow_path(what)
         cluster.hasten()
         assert cluster.lose(Heartbeat, to=1) == heartbeats
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(12))
+def test_a_subscriber_beside_a_follower_gets_exactly_the_committed_events_although_one_replica_crashes(seed):
+    cluster, random, heard = Cluster(), Random(seed), []
+
+    def take(events):
+        heard.extend(events)
+        return True
+
+    port = cluster._port(SUBSCRIBER)
+    cluster.nodes[SUBSCRIBER] = Subscriber(port, cluster.config, (), cluster.before, b"", list, take, pytest.fail, beside=lambda: 1)
+    for step in range(40):
+        if step == 20:
+            cluster.crash(seed % 3)
+        cluster.order(f"order {step}")
+        for _ in range(random.randrange(20)):
+            if cluster.in_flight:
+                cluster.deliver_one(random.choice(cluster.in_flight), again=random.random() < 0.2)
+        if random.random() < 0.5:
+            cluster.run(SECOND // 100, lambda _: random.random() < 0.8)
+    cluster.run(2 * SECOND)
+    assert len(heard) == 40
+    assert heard == cluster.replicas[(seed + 1) % 3].events.history[-40:]
