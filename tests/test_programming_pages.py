@@ -130,7 +130,7 @@ def test_tutorial_and_the_pages_that_continue_it(reader):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", ["handle-errors", "locks", "queues", "timers"])
+@pytest.mark.parametrize("name", ["call-other-systems", "handle-errors", "locks", "queues", "timers"])
 def test_how_to(reader, name):
     """tests/batteries/test_page.py runs the later sections on locks, and tests/operations/test_timer_outages.py those on timers."""
     text = re.split(r"## Semaphores|## Stop a timer", page(f"how-to/{name}"))[0]
@@ -160,6 +160,15 @@ def test_request_ids_are_deleted_after_a_day():
         stock.reserve(order_id, 1)
         stock.advance(13 * 3_600)
     assert (stock.reserve("b", 1), stock.reserve("a", 1)) == (3, 1)
+
+
+def test_repeated_requests_and_results_of_an_invoice_count_once():
+    billing = service_of("call-other-systems", "Billing")
+    for result in ("paid", "declined"):
+        billing.bill("A17", 450)
+        billing.bill("A17", 450)
+        billing.record("A17", result)
+    assert (billing.result("A17")[0], billing.cents_due("A17"), billing.count_jobs("charges")) == ("paid", None, 1)
 
 
 def test_recurring_job_is_queued_at_each_full_period_and_does_not_pile_up():
