@@ -199,6 +199,43 @@ def test_followers_that_missed_the_end_of_their_epoch_complete_no_query():
     assert handle not in old.results
 
 
+def test_after_the_cluster_has_grown_the_previous_majority_completes_no_query():
+    epochs = Epochs(protocol("adaptive"), 3, Text)
+    reader, added = epochs.client(), [("127.0.0.1", port) for port in (9_998, 9_999)]
+    epochs.last.call(reader, b"a")
+    epochs.run(50 * MS)
+    for address in added:
+        epochs.wait_to_join(address)
+    assert not epochs.reconfigure(*epochs.last.config.places, *added)
+    epochs.run(500 * MS)
+    new = epochs.last
+    new.call(reader, b"b")
+    epochs.run(100 * MS)
+    handle = new.call(reader, b"", reads=True)
+    for replica in range(3):
+        assert handle not in new.results
+        assert new.deliver(Query, to=replica) == 1
+        new.deliver(QueryReply)
+    assert new.results[handle] == b"ab"
+
+
+def test_a_second_reply_is_not_matched_because_the_first_was():
+    """The network duplicates the query, and replica 2 appends a write between the two copies."""
+    cluster = Cluster()
+    handle = cluster.call(cluster.reader, b"", reads=True)
+    (query,) = cluster.waiting(Query, to=2)
+    cluster.deliver_one(query, again=True)
+    cluster.deliver(QueryReply)
+    cluster.write(cluster.first, b"a", (0, 2))
+    for replica in 2, 0:
+        assert cluster.deliver(Query, to=replica) == 1
+    (second,) = cluster.waiting(QueryReply, source=2)
+    assert not second.message.matched
+    cluster.deliver(QueryReply, source=0)
+    cluster.deliver(QueryReply, source=2)
+    assert handle not in cluster.results
+
+
 def test_matched_replies_of_different_views_complete_no_query():
     cluster = Cluster()
     cluster.run(300 * MS, lambda flight: 0 not in (flight.source, flight.destination))

@@ -57,6 +57,22 @@ MUTANTS = (
         scenario("test_matched_queries.py::test_a_deposed_leader_and_its_minority_complete_no_query"),
     ),
     Mutant(
+        "query-majority-of-previous-members",
+        "The majority of a query is one of the present members",
+        _CALLS,
+        "        self._n = n\n",
+        "",
+        scenario("test_matched_queries.py::test_after_the_cluster_has_grown_the_previous_majority_completes_no_query"),
+    ),
+    Mutant(
+        "query-second-reply-counted-as-matched",
+        "A replica's second reply to a query is not matched because its first one was",
+        _CALLS,
+        "        if reply.matched:\n",
+        "        if reply.matched or source in self.matched:\n",
+        scenario("test_matched_queries.py::test_a_second_reply_is_not_matched_because_the_first_was"),
+    ),
+    Mutant(
         "query-matched-without-the-leader",
         "Without the leader's reply, a query needs f+1 matched followers, and not f",
         _CALLS,
