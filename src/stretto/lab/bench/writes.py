@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from stretto.core.config import Durability
 from stretto.core.errors import StrettoError
-from stretto.lab.bench import writer
+from stretto.lab.bench import pauses, writer
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.clusters import CLUSTERS, Cluster, Gateway
 from stretto.lab.bench.machine import measured_on
@@ -70,6 +70,8 @@ class Schedule:
     calls: Sequence[str] = ("put",)
     """Each of these has rounds of its own; see `series.read_share`."""
     value_bytes: int = 100
+    pauses: bool = False
+    """Whether the servers pause during their windows; see `stretto.lab.bench.pauses`. They must be on this machine."""
 
 
 def compare(
@@ -190,8 +192,12 @@ class _Workers:
             seed=len(series.rates),
         )
         servers.place_leader()
-        pids = [*(process.pid for process in servers.processes), *self._pids.get(name, ())]
-        with self._site.window(pids, saturates=self._load.writers > 1 and not schedule.rate), servers.counting(series.counts):
+        server_pids = [process.pid for process in servers.processes]
+        with (
+            self._site.window([*server_pids, *self._pids.get(name, ())], saturates=self._load.writers > 1 and not schedule.rate),
+            servers.counting(series.counts),
+            pauses.pausing(server_pids, request["seed"]) if schedule.pauses else nullcontext(),
+        ):
             for host, pid in writers:
                 host.send("relay", pid, request)
             replies = [host.receive(schedule.warm_up_s + schedule.seconds) for host, _ in writers]
@@ -234,7 +240,8 @@ def measure(
     for network in site.networks():
         for name, servers in systems.items():
             if servers.adapts_s:
-                workers.window(name, replace(schedule, warm_up_s=0, seconds=servers.adapts_s), Series("put"))
+                seconds = pauses.ADAPTS_S if schedule.pauses else servers.adapts_s
+                workers.window(name, replace(schedule, warm_up_s=0, seconds=seconds), Series("put"))
         for call in schedule.calls:
             series, random = {name: Series(call) for name in systems}, Random(0)
             for number in range(schedule.rounds):

@@ -76,12 +76,21 @@ def _networks(options: Options) -> list[Network]:
     return [Network(name, delay) for name in names for delay in dict.fromkeys(delays)]
 
 
+def _has_pauses(options: Options) -> bool:
+    from stretto.lab.bench.pauses import NAME
+
+    for name in options["weather"]:
+        if name != NAME:
+            raise ConfigurationError(f"--workers cannot measure the degradation {name!r}: choose {NAME}", key="--degrade")
+    return bool(options["weather"])
+
+
 def _where(options: Options) -> Sequence[Network] | HostsFile:
     from stretto.lab.bench.sites.hosts_file import load_hosts
 
     if options["hosts"] is None:
         return _networks(options)
-    for name in ("network", "delay_ms", "against"):
+    for name in ("network", "delay_ms", "against", "weather"):
         if words := options["given"].get(name):
             raise ConfigurationError("applies only to this machine; leave out this option or --hosts", key=words[0])
     return load_hosts(options["hosts"])
@@ -94,6 +103,7 @@ def _check(options: Options) -> None:
     _names(options, "systems", SYSTEMS)
     _calls(options)
     _networks(options)
+    _has_pauses(options)
     if (size := options["value_bytes"]) > MAX_VALUE_BYTES:
         raise ConfigurationError(f"{size:,} bytes are too many for the key-value store: use 0 to {MAX_VALUE_BYTES:,}", key="--value-bytes")
     plan_of(options).check_durations()
@@ -109,7 +119,14 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     systems = _names(options, "systems", SYSTEMS, ACROSS_NETWORK if where else ON_LOOPBACK)
     calls = _calls(options) or (["put", "get"] if where else ["put"])
     window = {name: options[name] if name in options["given"] else default for name, default in _WINDOW.items()}
-    schedule = Schedule(rounds=options["pairs"], rate=options["rate_ops_s"], calls=calls, value_bytes=options["value_bytes"], **window)
+    schedule = Schedule(
+        rounds=options["pairs"],
+        rate=options["rate_ops_s"],
+        calls=calls,
+        value_bytes=options["value_bytes"],
+        pauses=_has_pauses(options),
+        **window,
+    )
     other = None if options["against"] is None else Side(source_of(options["against"]))
     return compare(systems, _loads(options), options["durability"], other, schedule, progress, where)
 
@@ -162,11 +179,15 @@ def _breakdown(rows: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
 
 
 def _facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    from stretto.lab.bench import pauses
+
     yield from found["systems"].items()
     for name, reason in found["skipped"].items():
         yield name, f"skipped: {reason}"
     yield "durability", found["durability"]
     yield "values", f"{found['value_bytes']:,} bytes"
+    if found["pauses"]:
+        yield pauses.NAME, pauses.DESCRIPTION
     yield "load", "closed loop" if found["rate"] is None else f"open loop, {found['rate']:g} calls a second"
     yield "windows", f"{count(found['rounds'], 'round')} of {found['seconds']:g} s for each system"
     if "ahead" in found:
@@ -190,7 +211,7 @@ WORKERS = Measurement(
     how="--workers",
     asked_by=("workers",),
     own=("systems", "calls", "network", "delay_ms", "hosts", "value_bytes"),
-    shared=("against", "durability", "pairs", "rate_ops_s", "seconds", "warm_up_s"),
+    shared=("against", "durability", "pairs", "rate_ops_s", "seconds", "warm_up_s", "weather"),
     check=_check,
     measure=_measure,
     show=_show,
