@@ -218,6 +218,11 @@ NOT_IN_SNAPSHOT = {
         f"adaptive.ResponseTimeMonitor.{name}": "only decides `slow_followers`, after more samples than a search takes"
         for name in ("_awaited", "_interval_ns", "_next_sample_ns", "_position", "_samples")
     },
+    **{
+        f"adaptive.PauseMonitor.{name}": "only decides `needs_slow_path`, after more rounds than a search takes"
+        for name in ("_busy_until_ns", "_counted", "_interval_ns", "_next_round_ns", "_open", "_position", "_responses_ns")
+    },
+    **dict.fromkeys(("adaptive._Times.ascending", "adaptive._Times._by_age"), "the rounds of a `PauseMonitor`"),
     "speculative.SpeculativeClient._conflicts": STATISTIC,
     "speculative.Synchronisation.conflicts": STATISTIC,
     "speculative.Synchronisation._calm_rounds": PATIENCE,

@@ -87,7 +87,15 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members, more
 
     from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
-    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, orders_by_placement, slow_followers, timers_of
+    from stretto.runtime.admin.status import (
+        ask_observers,
+        described,
+        one_round_trip_share,
+        orders_by_placement,
+        orders_for_pauses,
+        slow_followers,
+        timers_of,
+    )
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     versions = cluster_versions(members[: config.n], observers)
@@ -99,6 +107,7 @@ def _as_json(source: ConfigSource, config: ClusterConfig, members: Members, more
         "calls_complete": completes_calls(found),
         "one_round_trip_share": one_round_trip_share(config, members),
         "orders_by_placement": orders_by_placement(config, members),
+        "orders_for_pauses": orders_for_pauses(config, members),
         "slow_followers": slow_followers(config, members),
         "timers": {name: asdict(stats) for name, stats in timers_of(config, members).items()},
         "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers), *more_warnings(config, members)],
@@ -122,6 +131,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
         described,
         one_round_trip_share,
         orders_by_placement,
+        orders_for_pauses,
         round_trip_line,
         slow_followers,
         timers_of,
@@ -147,6 +157,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
         lines.insert(0, Text(round_trip_line(share)))
     if orders_by_placement(config, members):
         lines.insert(0, Text("the leader orders: that takes one round trip for clients beside a replica"))
+    if orders_for_pauses(config, members):
+        lines.insert(0, Text("the leader orders: the machines pause now and then, and this way calls wait only for a majority"))
     for follower in slow_followers(config, members):
         lines.append(Text(f"slow path: {spoken_name(config, follower)} responds much later than a majority; check its link and disk"))
     if (versions := cluster_versions(members[: config.n], observers)) is not None:

@@ -133,8 +133,8 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether `queries` applies to writes too, which the replicas must then decline. If not, only the service's queries are sent so."""
 
     def initial_cluster_version(self) -> int:
-        """By default the newest. It is 1 if a fault is to raise it, and for the null service, whose outcomes it cannot change."""
-        return self.cluster_version or (1 if CLUSTER_UPGRADE in self.faults or self.service == NULL_SERVICE else CLUSTER_VERSION)
+        """By default the newest. It is 1 if a fault is to raise it."""
+        return self.cluster_version or (1 if CLUSTER_UPGRADE in self.faults else CLUSTER_VERSION)
 
     def edits_data(self) -> bool:
         """Whether edits change what calls store. Below `WRITES_VERSION`, nothing is promised about that."""

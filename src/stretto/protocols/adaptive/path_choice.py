@@ -13,6 +13,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from stretto.core.incarnations import initial_cluster_version
+from stretto.core.node import Address
+from stretto.protocols.adaptive.pauses import PAUSES_VERSION, PauseMonitor
 from stretto.protocols.adaptive.placement import Load, PlacementMonitor
 from stretto.protocols.adaptive.reordering import ReorderingMonitor
 from stretto.protocols.adaptive.response_times import ResponseTimeMonitor
@@ -52,6 +55,7 @@ class PathChoice(Part):
         self._last_needed_ns = 0
         self.reordering = ReorderingMonitor()
         self.response_times = ResponseTimeMonitor(self.group.quorums, _SAMPLING * self._interval_ns)
+        self.pauses = PauseMonitor(self.group.quorums, self._interval_ns)
         self.placement = PlacementMonitor()
         self.by_placement = False
         """Whether we order because that is faster where the replicas and clients are."""
@@ -60,17 +64,50 @@ class PathChoice(Part):
     def leave_view(self) -> None:
         self.reordering = ReorderingMonitor()
         self.response_times = ResponseTimeMonitor(self.group.quorums, _SAMPLING * self._interval_ns)
+        self.pauses = PauseMonitor(self.group.quorums, self._interval_ns)
         self.by_placement = False
+
+    def on_sent(self, position: int) -> None:
+        """Start to measure the followers' response times."""
+        now_ns = self.port.now_ns
+        self.response_times.on_sent(position, self.group.peers, now_ns)
+        if self._minds_pauses:
+            self.pauses.on_sent(position, now_ns)
+
+    def on_responded(self, follower: Address, position: int) -> None:
+        """Sample a follower's response time."""
+        now_ns = self.port.now_ns
+        self.response_times.on_acknowledged(follower, position, now_ns)
+        self.pauses.on_acknowledged(follower, position, now_ns)
 
     def check(self) -> bool:
         """Update the monitors, once per sync interval. Returns whether any condition needs the slow path."""
         self.reordering.check_load(self.port.now_ns)
         self.response_times.decide(self.detector.unresponsive)
+        if self._minds_pauses:
+            self._check_pauses()
         self.by_placement = (
             self._is_automatic and self.spans_zones and self.placement.needs_slow_path(self._load(), self.clock.distances.majority_ns)
         )
         costs_more = self.deadlines.in_use and not self.deadlines.pays
         return self.outlasts_pauses or self.is_reordered or not self.detector.has_superquorum or costs_more
+
+    @property
+    def _minds_pauses(self) -> bool:
+        """On one host, replicas take turns on the cores, and the slow path would only need more of them."""
+        return self._has_several_hosts and self._cluster_version >= PAUSES_VERSION
+
+    @property
+    def _cluster_version(self) -> int:
+        """A plain `StateMachine` has no configuration entries, so its cluster keeps the version of its bootstrap."""
+        initial = 1 if self.group.epoch else initial_cluster_version(self.group.first)
+        return max(self.state.configuration.cluster_version, initial)
+
+    def _check_pauses(self) -> None:
+        if self.response_times.slow_followers:
+            self.pauses.reset()
+        else:
+            self.pauses.decide(self.clock.distances.majority_ns // 2, self.state.log.last + self.queries.answered, self.port.now_ns)
 
     def _load(self) -> Load:
         admission = self.queries.admission
@@ -85,7 +122,7 @@ class PathChoice(Part):
     @property
     def outlasts_pauses(self) -> bool:
         """Whether the slow path has a cause that stays while no requests come."""
-        return self.by_placement or bool(self.response_times.slow_followers)
+        return self.by_placement or bool(self.response_times.slow_followers) or self.pauses.needs_slow_path
 
     @property
     def is_reordered(self) -> bool:
@@ -120,13 +157,18 @@ class PathChoice(Part):
         return self.port.now_ns - self._last_needed_ns >= intervals * self._interval_ns
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. A far follower is no cause if the leader would order anyway."""
-        return {"orders_by_placement": self.by_placement, "slow_followers": [] if self.by_placement else self.response_times.slow_followers}
+        """See `Part`. A far follower, or one that pauses, is no cause if the leader would order anyway."""
+        return {
+            "orders_by_placement": self.by_placement,
+            "orders_for_pauses": self.pauses.needs_slow_path and not self.by_placement,
+            "slow_followers": [] if self.by_placement else self.response_times.slow_followers,
+        }
 
     def snapshot(self) -> Any:
         return {
             "reordering": self.reordering.snapshot(self.state.log.last, self.port.now_ns),
             "slow_followers": self.response_times.slow_followers,
+            "pauses": self.pauses.needs_slow_path,
             "placement": [self.by_placement, *self.placement.snapshot()],
             "quiet": [self._quiet, self.is_quiet, self.is_drained, self._has_been_quiet(2 * self._quiet + DRAIN)],
         }

@@ -217,6 +217,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """At a leader, the share of recent requests that took one round trip, from 0 to 1."""
     slow_followers: list[int] = []
     """At a leader, the followers whose response times keep it on the slow path."""
+    orders_for_pauses: bool = False
     orders_by_placement: bool = False
     """Whether a leader orders the requests because that is faster for clients beside replicas in several zones."""
     awaited_s: float = 0.0
