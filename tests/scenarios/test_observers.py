@@ -330,6 +330,11 @@ def test_an_observer_with_other_code_stops() -> None:
     assert "run the same code as the members" in str(observed.port.stopped)
 
 
+@pytest.fixture
+def newest_cluster_version(monkeypatch):
+    monkeypatch.setattr("stretto.testing.stage.BOOTSTRAP", replace(BOOTSTRAP, cluster_version=CLUSTER_VERSION))
+
+
 class Doubling(Sum):
     @operation
     def add(self) -> int:
@@ -355,6 +360,44 @@ def test_an_observer_with_other_outcomes_serves_no_read_and_stops():
     assert observed.own.take_sent() == []
 
 
+class Skimming(Sum):
+    """Its first result is that of `Sum`, but it stores another number."""
+
+    @operation
+    def add(self) -> int:
+        self.number.value += 2
+        return 1
+
+
+Skimming.__name__ = "Sum"
+
+
+@pytest.mark.usefixtures("newest_cluster_version")
+def test_an_observer_stops_although_an_outvoted_replica_has_its_data():
+    observed = Observed()
+    stage = observed.stage
+    stage.run(500 * MS)
+    observed.code = Skimming
+    stage.crash(2)
+    stage.restart(2)
+    observed.observe(Skimming)
+    stage.run(1_000 * MS)
+
+    def call_often(count):
+        """Under load, an observer has no reason to change its source."""
+        for _ in range(count):
+            stage.call(observed.calling, b"")
+            stage.run(40 * MS, lambda flight: flight.destination != FOLLOWER or flight.source == 2 or stage.replicas[2].writes.is_outvoted)
+
+    call_often(20)
+    stage.in_flight.clear()
+    assert observed.observer._source == 2
+    stage.call(observed.calling, CODEC.encode("add", ()))
+    call_often(30)
+    assert stage.replicas[2].writes.is_outvoted
+    assert "other outcomes at this observer than at replicas 0, 1" in observed.port.stopped
+
+
 def test_an_observer_goes_on_if_only_its_source_has_other_outcomes():
     observed = Observed()
     observed.add(1)
@@ -367,9 +410,9 @@ def test_an_observer_goes_on_if_only_its_source_has_other_outcomes():
     assert (observed.port.stopped, observed.observer.metrics()["in_service"]) == (None, True)
 
 
+@pytest.mark.usefixtures("newest_cluster_version")
 @pytest.mark.parametrize("edited", ["members", "observer", "both"])
-def test_an_observer_stops_unless_it_has_the_stored_types_of_the_members(sources, monkeypatch, edited):
-    monkeypatch.setattr("stretto.testing.stage.BOOTSTRAP", replace(BOOTSTRAP, cluster_version=CLUSTER_VERSION))
+def test_an_observer_stops_unless_it_has_the_stored_types_of_the_members(sources, edited):
     plain, noted = (sources.load(source) for source in (source_of("struct"), with_field(source_of("struct"), 'note: str = ""')))
     observed = Observed(code=plain, durable=True)
     stage = observed.stage

@@ -11,6 +11,7 @@ out if the cluster was re-created, or if it got wrong entries.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from stretto.core.node import Address
@@ -23,10 +24,14 @@ _MAX_FOLLOWERS = 256
 
 
 class Following(Part):
-    """The part of a replica that sends committed entries to observers. `followers`: the last Follow of each waiting observer."""
+    """The part of a replica that sends committed entries to observers. `followers`: the last Follow of each waiting observer.
 
-    def __init__(self, shared: Shared, transfer: StateTransfer) -> None:
+    Parameters: `is_outvoted()` says whether a majority has other data. Our outcomes must then confirm no observer that has the same edit.
+    """
+
+    def __init__(self, shared: Shared, transfer: StateTransfer, is_outvoted: Callable[[], bool]) -> None:
         super().__init__(shared)
+        self._is_outvoted = is_outvoted
         self.transfer = transfer
         self.followers: dict[Address, Follow] = {}
         self.handlers = {Follow: self.on_follow}
@@ -40,6 +45,8 @@ class Following(Part):
             self.group.redirect(source)
         elif message.life != self.group.cluster_id or (log.start <= position <= committed and log.hash_at(position) != message.hash):
             self.port.send(source, Origin(position, self.group.cluster_id, message.hash))
+        elif self._is_outvoted():
+            self.group.ignore("outvoted")  # the observer turns to the next replica
         elif position < committed:
             request = Fetch(position + 1, committed, fingerprint=message.fingerprint, platform=message.platform)
             self.transfer.on_fetch(source, request, with_outcome=True)
