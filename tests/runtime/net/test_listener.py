@@ -70,3 +70,11 @@ def test_address_that_the_machine_lacks_is_skipped_unless_it_is_the_only_one(mon
     del found[1]
     with pytest.raises(OSError, match=r"[Aa]ddress"):
         asyncio.run(listeners_at("localhost", 0, 1))
+
+
+def test_accepted_connection_sends_without_delay():
+    """With Nagle's algorithm, the second of two small replies would wait 40 ms for a delayed ACK."""
+    [listener] = asyncio.run(listeners_at("127.0.0.1", 0, 1))
+    listener.settimeout(60)
+    with listener, socket.create_connection(listener.getsockname()), listener.accept()[0] as accepted:
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)

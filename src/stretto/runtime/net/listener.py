@@ -177,14 +177,16 @@ async def listeners_at(host: str, port: int, backlog: int) -> list[socket.socket
     with ExitStack() as opened:
         for family, _, _, _, address in dict.fromkeys(found):
             try:
-                listeners.append(
-                    opened.enter_context(socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=is_dual))
-                )
-                listeners[-1].setblocking(False)
+                listener = opened.enter_context(socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=is_dual))
             except OSError as error:
                 if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                     raise
                 missing.append(error)
+                continue
+            listener.setblocking(False)
+            # Connections inherit this. asyncio sets it only if a socket's `proto` is IPPROTO_TCP, and `create_server` leaves that 0.
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            listeners.append(listener)
         if not listeners:
             raise missing[0]
         opened.pop_all()
