@@ -3,6 +3,7 @@
 from datetime import UTC, date, datetime
 from typing import Any
 
+import msgspec
 import pytest
 
 from stretto import Cell, OperationFailed, Service, operation
@@ -47,6 +48,10 @@ class Diary(Service):
     def event(self) -> None:
         self.publish("noted", MOMENT)
 
+    @operation
+    def raw(self) -> dict[int, bytes]:
+        return {1: msgspec.Raw(b"\x01")}
+
 
 class OrderedDiary(Diary):
     ordered_dicts = True
@@ -70,3 +75,8 @@ def test_values_of_an_operation_are_converted_only_from_their_cluster_version_on
     assert call(service, DATE_SUBCLASSES_VERSION, method) == expected
     with pytest.raises(OperationFailed, match=r"Encoding objects of type (Moment|Day) is unsupported"):
         call(service, DATE_SUBCLASSES_VERSION - 1, method)
+
+
+def test_conversion_of_dates_admits_no_other_type():
+    with pytest.raises(OperationFailed, match=r"Encoding objects of type msgspec\.Raw is unsupported"):
+        call(Diary, DATE_SUBCLASSES_VERSION - 1, "raw")

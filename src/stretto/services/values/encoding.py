@@ -158,7 +158,7 @@ def fill_dataclasses(value: Any) -> None:
 
 def encode_any(value: Any) -> bytes:
     """As `encode_plain`, also for dicts with keys that are no text: these are in the order of the encoded keys."""
-    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=date_hook)))
+    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=_builtins_hook)))
 
 
 def encode_any_result(value: Any) -> bytes:
@@ -166,7 +166,12 @@ def encode_any_result(value: Any) -> bytes:
     try:
         return encode_plain(value)
     except TypeError:
-        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE_IN_RESULTS, enc_hook=date_hook)))
+        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE_IN_RESULTS, enc_hook=_builtins_hook)))
+
+
+def _builtins_hook(value: Any) -> Any:
+    """`date_hook` for `to_builtins`, which refuses more than an encoder does, such as a `Raw`. Stored logs may hold that failure."""
+    return date_hook(value) if date_base(type(value)) else msgspec.to_builtins(value)
 
 
 def _sorted(value: Any) -> Any:
