@@ -28,6 +28,7 @@ from stretto.lab.exploration.nodes import CALL, LATE, MISTAKE, TIMER, Actor, Rec
 from stretto.lab.exploration.schedule import confirmed
 from stretto.lab.exploration.search import Search
 from stretto.lab.exploration.world import State, World
+from stretto.lab.mutants.schedules import Script
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.nopaxos import NOPAXOS
 from stretto.protocols.speculative import SPECULATIVE
@@ -254,3 +255,22 @@ def test_worlds_with_checkpoints_and_with_dropped_sessions() -> None:
         state = dropping.after(state, dropping.size - 3, reply) or state
     assert dropping.busy(state, dropping.size - 3) is None
     assert dropping.past(state).accepted == ()
+
+
+def test_replica_with_records_answers_a_fetch():
+    """It limits its reply by its port's `memory`, so a recording port must not use that name for anything else."""
+    steps = """
+    c0 calls
+    r0 gets Request from c0
+    r2 gets Prepare from r0
+    r0 gets PrepareOk from r2
+    r1 late leader
+    r2 late leader
+    r1 gets Suspect from r2
+    r0 gets StartViewChange from r1
+    r1 gets StartViewChange from r0
+    r1 gets DoViewChange from r0
+    r0 gets Fetch from r1
+    r1 gets Entries from r0
+    """
+    assert len(Script("multipaxos", "operations=1,timers=2,views=3", steps, durable=True).played().steps) == 12

@@ -119,7 +119,7 @@ _MIDDLE = 8
 class RecordingPort:
     """A `stretto.core.node.Port` that records its node's output.
 
-    `records`: what was persisted; `memory`: identifies the state that a later incarnation makes of the records; None until it is needed.
+    `records`: what was persisted; `records_key`: identifies the state that a later incarnation makes of them; None until it is needed.
     """
 
     def __init__(self, address: Address, group: int, incarnation: int, durable: bool, lower: bool = False) -> None:
@@ -140,7 +140,7 @@ class RecordingPort:
         self.timers: set[str] = set()
         self.at_burst_end: dict[str, None] = {}
         self.records: list[Message] = []
-        self.memory: bytes | None = b""
+        self.records_key: bytes | None = b""
         self.outbox: list[tuple[Address, Message]] = []
         self.stopped: str | None = None
         self._group = group
@@ -184,7 +184,7 @@ class RecordingPort:
     def persist(self, record: Message) -> None:
         """Keep the record for a later incarnation. An event is a burst, and all its records are on disk when it is over."""
         self.records.append(record)
-        self.memory = None
+        self.records_key = None
 
     def identify(self, first: Sequence[int]) -> None:
         """Nothing is kept."""
@@ -192,7 +192,7 @@ class RecordingPort:
     def compact(self, records: Sequence[Message]) -> None:
         """Replace all records with these."""
         self.records = list(records)
-        self.memory = None
+        self.records_key = None
 
     def succeed(self, membership: Membership) -> None:
         """The members do not change here."""
@@ -242,8 +242,8 @@ class Actor:
         """Identifies the state."""
         port = self.port
         node = None if self.node is None else self.node.snapshot()
-        assert port.memory is not None
-        rest = [port.address, sorted(port.timers), port.random.next, port.incarnation, port.losses, port.memory, self.calls, self.busy]
+        assert port.records_key is not None
+        rest = [port.address, sorted(port.timers), port.random.next, port.incarnation, port.losses, port.records_key, self.calls, self.busy]
         return digest([rest, node])
 
 
@@ -358,14 +358,14 @@ class NodeTable:
         port = self._port(previous.address, previous.incarnation + 1, order == LOWER)
         if port.address >= self._config.n:
             return self._sequencer(port)
-        port.records, port.memory = list(previous.records), None
+        port.records, port.records_key = list(previous.records), None
         while port.records and port.records[-1].is_hint:
             port.records.pop()  # the next record that is no hint would have taken it to the disk
         port.losses = previous.losses + (not port.records)
         mistaken = kind == MISTAKE[0] and not port.records
         return self._replica(port, BOOTSTRAP if mistaken else Start(records=list(port.records)))
 
-    def _memory(self, port: RecordingPort) -> bytes:
+    def _records_key(self, port: RecordingPort) -> bytes:
         """Records from which later incarnations make the same state are equal, however they came about."""
         try:
             later = self._later_incarnation(port)()
@@ -439,8 +439,8 @@ class NodeTable:
         return CallOutcome(operations_of(outcome), view, None)
 
     def _intern(self, actor: Actor) -> StateId:
-        if actor.port.memory is None:
-            actor.port.memory = self._memory(actor.port)
+        if actor.port.records_key is None:
+            actor.port.records_key = self._records_key(actor.port)
         key = actor.key()
         state = self._state_ids.get(key)
         if state is None:
