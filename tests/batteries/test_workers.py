@@ -5,7 +5,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -270,6 +270,31 @@ def test_a_task_repeats_a_handler_that_did_not_run_to_its_end(embedded, client, 
     put(client, "q")
     run(embedded, program)
     assert text in caplog.text
+
+
+def test_a_worker_that_a_finished_task_began_outlasts_a_failed_task_group_and_a_timeout(embedded, client):
+    """An async fixture enters the block so. Before Python 3.13, a failed task group leaves a cancellation request in its task."""
+    attempts = []
+
+    async def fail():
+        raise OSError
+
+    async def handler(job):
+        attempts.append(job.attempt)
+        if job.attempt == 1:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+        await hang()
+
+    async def program(cluster):
+        async with AsyncExitStack() as stack:
+            await asyncio.create_task(stack.enter_async_context(work_async(cluster, "q", handler, limit=1, timeout=0.01)))
+            while len(attempts) < 3:
+                await asyncio.sleep(0.001)
+                embedded.advance(0.2)
+
+    put(client, "q")
+    run(embedded, program)
 
 
 def test_a_shutdown_of_all_tasks_stops_a_worker_whose_block_is_never_left(embedded, client):

@@ -182,7 +182,7 @@ class _AsyncWorker:
         finally:
             self._busy.discard(task)
             self._slots.release()
-        while task.cancelling() and not self._is_stopped(task):  # a handler's leftover would turn later timeouts into cancellations
+        while task.cancelling():  # a handler's leftover would turn later timeouts into cancellations
             task.uncancel()
 
     def _is_stopped(self, task: asyncio.Task[None]) -> bool:
