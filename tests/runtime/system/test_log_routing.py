@@ -76,6 +76,11 @@ def test_console_handler_of_a_service_decides_what_its_lines_say(tmp_path, logge
     assert events_with(late_set_up, tmp_path) == ["early", "late", *expected]
 
 
+def test_formatter_given_to_the_handlers_of_the_root_applies_to_the_service_alone(tmp_path):
+    set_up = f"{MASKING}for handler in logging.root.handlers: handler.setFormatter(Masking('shop: %(message)s'))"
+    assert events_with(set_up, tmp_path) == ["early", "late", "shop: ****"]
+
+
 def test_traceback_passes_only_through_the_formatter(tmp_path):
     events_with(f"{MASKING}console.setFormatter(Masking())\n{FAILING}", tmp_path)
     log = (tmp_path / "server.log").read_text()

@@ -36,7 +36,7 @@ _DEFAULT_FORMATTERS = (logging.Formatter(), logging.Formatter(logging.BASIC_FORM
 
 
 class _Fallback(logging.Handler):
-    """The root's handler, for the records of loggers without a console handler."""
+    """The root's handler, for the records of loggers without a console handler. A service may give it a formatter, as any other."""
 
     def __init__(self, log: logging.Handler) -> None:
         super().__init__()
@@ -49,7 +49,7 @@ class _Fallback(logging.Handler):
                 return
             logger = logger.parent
         if _is_first_arrival(record):
-            self._log.handle(record)
+            self._log.handle(record if self.formatter is None else _formatted(record, self))
 
 
 @contextmanager
