@@ -84,6 +84,18 @@ def test_due_timers_fire_before_the_next_call(frozen, monkeypatch):
         assert not cluster.stale().call(Seats.is_held, 7).value
 
 
+@FAKE_CLOCKS
+def test_timers_fire_when_a_frozen_clock_moves_by_exactly_their_delay(frozen):
+    with frozen() as move, stretto.connect(Seats) as cluster:
+        seats = cluster.service(Seats)
+        for seat in range(3):
+            seats.reserve(seat)
+        move(timedelta(seconds=3_599.999))
+        assert seats.is_held(0)
+        move(timedelta(milliseconds=1))
+        assert not seats.is_held(2)
+
+
 @dataclass
 class Visit:
     at: datetime

@@ -85,6 +85,8 @@ class EmbeddedReplica:
         self._random = Random(seed)
         self._now_ns = 0  # of the last operation; it never decreases
         self._offset_ns = 0  # from the wall clock
+        self._ties = 0
+        """How many calls have found that the clock stood still. Each was put 1 ns later, and so were the timers that it started."""
         self._is_executing = False
         if self._machine.timer_schedule is not None:
             Thread(target=_fire_in_real_time, args=(weakref.ref(self),), name="stretto timers", daemon=True).start()
@@ -116,7 +118,7 @@ class EmbeddedReplica:
         try:
             with self.lock:
                 if not self._is_executing:
-                    self.fire_timers()
+                    self.fire_timers(ahead_ns=self._ties)
         except Exception:  # a method is not deterministic, or a filter has made a warning an error
             logger.exception("the check of a timer's call failed")
 
@@ -128,7 +130,10 @@ class EmbeddedReplica:
         if time_ns is None:
             self.fire_due_timers()
         with self._executing(operation):
-            now_ns = self._now_ns = max(self._now_ns + 1, _wall_ns() + self._offset_ns if time_ns is None else time_ns)
+            if time_ns is None:
+                time_ns = _wall_ns() + self._offset_ns
+                self._ties += time_ns <= self._now_ns
+            now_ns = self._now_ns = max(self._now_ns + 1, time_ns)
             entropy = self._random.getrandbits(32)
             self._machine.events.clear()
             result, undo = self._machine.execute(operation, now_ns, entropy)
