@@ -13,41 +13,48 @@ from stretto.replication.recovery.write_comparison import WriteComparison
 pytestmark = pytest.mark.thorough
 
 STORE = "stretto.apps.kv:KeyValueStore"
-SEED = 0
 
 
-def spec_with(fault, **changes):
-    spec = SimulationSpec("adaptive", STORE, operations=120, think_ns=10_000_000, durability="disk", settle_ns=3_000_000_000, seed=SEED)
-    return msgspec.structs.replace(spec, faults=(fault,), strengths={fault: Strength(duration=0.1)}, **changes)
+def results_with(fault, **changes):
+    """The results for several seeds. A test needs only one that reaches its case, so other changes of the protocol do not break it."""
+    spec = SimulationSpec("adaptive", STORE, operations=120, think_ns=10_000_000, durability="disk", settle_ns=3_000_000_000)
+    for seed in range(12):
+        yield run_spec(msgspec.structs.replace(spec, faults=(fault,), strengths={fault: Strength(duration=0.1)}, seed=seed, **changes))
+
+
+def first(results, condition):
+    """The first result that meets the condition. Earlier ones must have no violation."""
+    for result in results:
+        if condition(result):
+            return result
+        assert result.violation is None
+    pytest.fail("no seed reaches the case")
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_a_minority_with_a_disk_stops_and_the_totals_count_it(replicas):
-    result, totals = run_spec(spec_with("edit", replicas=replicas)), Totals(["adaptive"], STORE, SEED)
+    result, totals = first(results_with("edit", replicas=replicas), lambda result: result.outvoted), Totals(["adaptive"], STORE, 0)
     totals.add(result)
     assert result.violation is None
-    assert totals.faults["edit"] > 0
-    assert totals.outvoted > 0
+    assert min(totals.faults["edit"], totals.outvoted) > 0
 
 
 def test_replicas_in_memory_report_a_difference_and_go_on():
-    result = run_spec(spec_with("edit", durability="memory"))
+    result = first(results_with("edit", durability="memory"), lambda result: "data differs" in result.events)
     assert (result.violation, result.outvoted) == (None, 0)
-    assert result.events["data differs"] > 0
 
 
 def test_harmless_edits_raise_no_alarm_though_writes_are_compared(monkeypatch):
-    spec = spec_with("harmless_edit")
-    result = run_spec(spec)
-    assert (result.violation, result.struck["harmless_edit"] > 0) == (None, True)
+    assert first(results_with("harmless_edit"), lambda result: result.struck["harmless_edit"]).violation is None
     digests = iter(range(1 << 30))
     monkeypatch.setattr("stretto.services.write_digest.ServiceDigester.changes", lambda _, entries: [next(digests) for _ in entries])
-    assert run_spec(spec).violation.kind == "outcomes differ"
+    assert next(results_with("harmless_edit")).violation.kind == "outcomes differ"
 
 
 def test_a_silent_split_is_a_violation(monkeypatch):
     monkeypatch.setattr(WriteComparison, "suspect", lambda *_: None)
-    assert "no replica reports that their data differs" in run_spec(spec_with("edit")).violation.description
+    violation = first(results_with("edit"), lambda result: result.violation).violation
+    assert "no replica reports that their data differs" in violation.description
 
 
 def test_a_plain_fuzz_draws_edits_of_data_for_three_and_five_replicas():
