@@ -56,9 +56,8 @@ def main():
     log("rolling out the edit")
     sh("helm upgrade orders deploy/chart --reuse-values --set image.tag=v2")
     wait_for(customer.pay_until(has_exited_twice), "the edited replica stays down")
-    reason = sh(f"kubectl logs {EDITED_POD}")
-    log(reason.strip())
-    assert "a call of charge" in reason
+    wait_for(lambda: succeeds(f"kubectl logs {EDITED_POD} | grep 'a call of charge'"), "its log names the call")
+    log("the edited replica stays down")
     assert not holds_within(STUCK_S, customer.pay_until(lambda: other_replicas() != others)), "the rollout has gone on"
     assert not succeeds("kubectl exec orders-0 -- stretto status")
     customer.check_total()
