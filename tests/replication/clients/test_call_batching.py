@@ -29,8 +29,8 @@ MS = 1_000_000
 class Caller:
     """A client whose requests the test answers. `ended` has the end of each call, by its operation."""
 
-    def __init__(self, to_all: bool = False, **limits: int) -> None:
-        self.port = RecordingPort(CLIENT, replicas=1)
+    def __init__(self, to_all: bool = False, port: type[RecordingPort] = RecordingPort, **limits: int) -> None:
+        self.port = port(CLIENT, replicas=1)
         config = ClusterConfig((Member("127.0.0.1", 1),), "unreplicated", limits=Limits(**limits))
         self.client = LeaderClient(self.port, config, to_all)
         self.ended: dict[Any, Any] = {}
@@ -149,6 +149,20 @@ def test_calls_that_the_window_can_carry_stay_in_datagrams() -> None:
 def test_a_backlog_of_small_calls_stays_in_datagrams_only_if_the_network_orders_them() -> None:
     assert max(map(max, warm_burst(Caller(to_all=True), 200, 100))) == 13
     assert warm_burst(Caller(to_all=False), 200, 100) == [[200]]
+
+
+@pytest.mark.parametrize("order", [0, 7])
+def test_requests_stay_in_datagrams_while_no_stream_can_be_opened(order: int) -> None:
+    class Firewalled(RecordingPort):
+        passes_tcp = False
+
+        def ensure_stream(self, member: int) -> bool:
+            return self.passes_tcp
+
+    caller = Caller(port=Firewalled)
+    assert max(map(max, warm_burst(caller, 64, 1_000, order=order))) == 1
+    Firewalled.passes_tcp = True
+    assert warm_burst(caller, 64, 1_000, order=order) == [[64]]
 
 
 def test_a_request_grows_no_further_than_its_limits() -> None:

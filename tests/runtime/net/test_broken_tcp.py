@@ -26,3 +26,14 @@ def test_connection_may_break_when_writing_resumes(play, monkeypatch):
     monkeypatch.setattr(SendQueue, "resume", break_and_resume)
     play(local_config(3, limits=Limits(max_request_bytes=16 << 20)), scenario)
     assert broken
+
+
+def test_a_client_has_a_stream_only_to_a_member_that_accepts_its_connection(play):
+    async def scenario(hosting):
+        hosting.replica(0)
+        client = hosting.client().port
+        assert not any([client.ensure_stream(0), client.ensure_stream(1)])
+        await hosting.until(lambda: client.ensure_stream(0))
+        assert not client.ensure_stream(1)
+
+    play(local_config(3), scenario)

@@ -222,6 +222,13 @@ class Transport:
         if member in self.peers.endpoints and self.streams.takes(self._destination(member), frame):
             self._stream_frame(member, frame, frame)
 
+    def ensure_stream(self, member: Address) -> bool:
+        """Whether this client has a stream to a member. If not, it begins to open one."""
+        if member in self.peers.endpoints and self.streams.is_connected(self._destination(member)):
+            return True
+        self.open_stream(member)
+        return False
+
     # Refused input
 
     def refuse(self, reason: str) -> None:

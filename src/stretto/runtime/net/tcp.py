@@ -193,6 +193,11 @@ class Streams:
             elif idle_s >= 2 * _IDLE_S:  # a live peer would have closed it
                 connection.refuse("silent connection")
 
+    def is_connected(self, destination: int) -> bool:
+        """Whether a connection to this destination is open."""
+        peer = self.peers.get(destination)
+        return peer is not None and peer.connection is not None and not peer.is_down
+
     def takes(self, destination: int, message: Message | bytes) -> bool:
         """Whether to pack and `send` this message, or this frame, now.
 
