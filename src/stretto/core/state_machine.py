@@ -332,13 +332,23 @@ class QueryableMachine(StateMachine, Protocol):
 
 @runtime_checkable
 class TimedQueryMachine(QueryableMachine, Protocol):
-    """A state machine whose queries may read the time."""
+    """A state machine whose queries may read the time.
+
+    Only the class that defines `query` counts, since a subclass or a wrapper may have replaced that.
+    """
 
     def query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
         """As `query`, but the operation may read `time_ns`, unless that is 0. Also returns whether it did.
 
         The result is what `execute` would give at that time.
         """
+
+
+def query_at_of(machine: StateMachine) -> Callable[[bytes, int], tuple[bytes | None, bool]] | None:
+    """The `query_at` that belongs to a machine's `query`, if there is one."""
+    owner: Any = getattr(getattr(machine, "query", None), "__self__", None)
+    defining = next((cls for cls in type(owner).__mro__ if "query" in vars(cls)), object)
+    return owner.query_at if "query_at" in vars(defining) else None
 
 
 @runtime_checkable

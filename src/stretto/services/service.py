@@ -350,7 +350,7 @@ class ServiceMachine:
         """
         context = self._context
         context.query_ns, context.asked_for_more, context.has_read_time = time_ns, False, False
-        result, undo = self._variables.run(self._execute, operation, None, 0)
+        result, undo = self.execute(operation, None, 0)
         if undo is not None:
             self.undo(undo)
         return None if undo is not None or context.asked_for_more else result, context.has_read_time

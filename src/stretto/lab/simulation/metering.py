@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.core.state_machine import StateMachine, TimedQueryMachine, Undo, Wrapper
+from stretto.core.state_machine import StateMachine, Undo, Wrapper, query_at_of
 from stretto.lab.simulation.world import Machine
 
 
@@ -13,8 +13,7 @@ class MeteredMachine(Wrapper):
         super().__init__(machine)
         self._execute = machine.execute
         self._query = getattr(machine, "query", None)
-        if isinstance(machine, TimedQueryMachine):
-            self._query_at, self.query_at = machine.query_at, self._metered_query_at
+        self._query_at = query_at_of(machine)
         self._host = host
         self.undo = machine.undo
         self.snapshot = machine.snapshot
@@ -31,7 +30,9 @@ class MeteredMachine(Wrapper):
             self._host.executes(None)
         return result
 
-    def _metered_query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
+    def query_at(self, operation: bytes, time_ns: int) -> tuple[bytes | None, bool]:
+        if self._query_at is None:
+            return self.query(operation), False
         result, has_read_time = self._query_at(operation, time_ns)
         if result is not None:
             self._host.executes(None)
