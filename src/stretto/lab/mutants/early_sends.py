@@ -1,13 +1,14 @@
-"""Bugs in what leaves before a sync: Prepares behind a fence, and relayed queries."""
+"""Bugs in what leaves early: before a sync, Prepares behind a fence and relayed queries; before a commit, events."""
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import early_prepares, scenario, steady
+from stretto.lab.mutants.hunters import adaptive, early_prepares, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _VIEWS = "stretto.replication.views.view_change"
 _LEADER_LOG = "stretto.replication.leader.log_replication"
 _BURSTS = "stretto.runtime.host.bursts"
+_ADAPTIVE = "stretto.protocols.adaptive.replica"
 
 _HOST_TEST = "../runtime/datadir/test_disk.py::test_an_early_send_takes_no_other_message_and_skips_no_sync"
 """The simulator is a host itself, so no search runs the real one."""
@@ -112,5 +113,37 @@ MUTANTS = (
         "take_expedited(wire.outbox, expedited)",
         "take_expedited(wire.outbox, [each for peer in self._peers.other_replicas for each in wire.outbox.get(peer, ())])",
         scenario(_HOST_TEST),
+    ),
+    Mutant(
+        "events-of-unmatched-entries",
+        "Before their commit, a follower sends only the events of entries that it has matched",
+        _ADAPTIVE,
+        "min(self.leader_log.matched, self.leader_log.stored_by_leader)",
+        "min(self.state.log.last, self.leader_log.stored_by_leader)",
+        adaptive(3),
+    ),
+    Mutant(
+        "events-before-the-leaders-sync",
+        "A follower sends events only after a heartbeat, since a Prepare leaves before the leader's sync",
+        _ADAPTIVE,
+        "min(self.leader_log.matched, self.leader_log.stored_by_leader)",
+        "self.leader_log.matched",
+        scenario("test_early_events.py::test_a_follower_sends_an_event_once_it_and_the_leader_have_stored_the_entry"),
+    ),
+    Mutant(
+        "events-of-a-minority",
+        "A follower sends events before their commit only if it and the leader are a majority",
+        _ADAPTIVE,
+        "self.group.quorums.majority > 2 or not self.group.accepting",
+        "not self.group.accepting",
+        scenario("test_early_events.py::test_a_follower_and_the_leader_are_no_majority_of_five"),
+    ),
+    Mutant(
+        "events-by-an-earlier-leaders-heartbeat",
+        "A heartbeat shows what the leader of its own view has stored, and no later one",
+        _LEADER_LOG,
+        "        self.stored_by_leader = 0\n        self.diverged = False\n",
+        "        self.diverged = False\n",
+        scenario("test_early_events.py::test_a_heartbeat_says_nothing_about_the_next_leader"),
     ),
 )

@@ -39,6 +39,7 @@ from stretto.lab.verify.calls import CallObserver
 from stretto.lab.verify.conformance.replies import ReplyObserver
 from stretto.lab.verify.conformance.rules import RULES
 from stretto.lab.verify.conformance.views import ViewObserver
+from stretto.lab.verify.early_events import EarlyEventObserver
 from stretto.lab.verify.early_sends import EarlySendObserver
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.leases import check_leases
@@ -398,6 +399,7 @@ class Simulation:
         self.world.on_report = self._reported
         nodes, restored = [replica.node for replica in self.lifecycle.replicas], None if self._backup is None else self._restored
         self._logs = LogObserver(nodes, self._newest, self._committed, restored)
+        self._early_events = EarlyEventObserver()
         self._standings = StandingObserver(nodes)
         self._standings.compares_writes = not self.spec.edits_data()
         self._views = None if self._rules is None else ViewObserver(self._rules, nodes)
@@ -427,6 +429,7 @@ class Simulation:
 
     def _committed(self, position: int, summary: bytes, entry: Any, results: Sequence[bytes] | None) -> None:
         self._calls.committed(position, summary, entry, results)
+        self._early_events.committed(position, summary)
         if self._views is not None:
             self._views.committed(position, entry)
 
@@ -608,6 +611,7 @@ class Simulation:
         if machine.address < len(self._replicas):
             self._logs.after_step(machine.address)
             self._standings.after_step(machine.address)
+            self._early_events.after_step(machine.address, machine.node)
             if self._views is not None:
                 self._views.after_step(machine.address)
 
