@@ -2,6 +2,7 @@
 
 import json
 import os
+from pathlib import Path
 
 from kubernetes_node import start_kubernetes
 from system import holds_within, log, oom_kills, sh, succeeds, wait_for
@@ -70,7 +71,8 @@ def main():
     customer.check_total()
     sh(f"kubectl exec orders-0 -- stretto leader move {REPLICAS - 1}")  # `stretto data` reads the leader's state
     assert json.loads(sh("kubectl exec orders-0 -- stretto data get cents"))["value"] == customer.cents
-    log(f"the data that was set aside: {sh('find /srv -type d -name damaged-* | grep .').strip()}")
+    [aside] = Path("/srv").glob("*/replica.damaged-*")
+    log(f"the edited replica's data is kept in {aside}")
     assert oom_kills() == 0
 
 
