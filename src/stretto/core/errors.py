@@ -66,6 +66,7 @@ rest belong to the packages that raise them.
     ├── Aborted                          a node gave up a checkpoint while it was written: the previous one stays
     ├── BadHeader                        a file does not begin with a header; reported as Corrupt
     ├── OtherVersion                     a file has an unknown version of the layout; reported as ConfigurationError
+    ├── TooManyLost                      a simulated replica was outvoted when f others had lost their state: the run says nothing more
     ├── DamageCopied                     a simulated replica has copied a damaged state: the run says nothing more
     ├── Violation                        a checker found a broken guarantee
     ├── ProtocolError                    a Redis client sent invalid RESP: the connection is closed

@@ -218,6 +218,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     slow_followers: list[int] = []
     """At a leader, the followers whose response times keep it on the slow path."""
     orders_for_pauses: bool = False
+    """Whether a leader orders the requests because its followers pause."""
     orders_by_placement: bool = False
     """Whether a leader orders the requests because that is faster for clients beside replicas in several zones."""
     awaited_s: float = 0.0
