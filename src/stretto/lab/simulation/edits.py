@@ -136,7 +136,9 @@ class Edits:
         data = {host: host.node.state.machine.booked() for host in lifecycle.running()}
         reporting = sorted(host.address for host in data if _different_data(host))
         if len(set(data.values())) < 2:
-            return f"replicas {reporting} report a difference that has ended" if reporting and not lifecycle.damaged else ""
+            running = {host.address for host in data}  # the data of a replica that is down for good may still differ
+            mistaken = sorted(host.address for host in data if running.intersection(_different_data(host).get("replicas", ())))
+            return f"replicas {mistaken} report a difference that has ended" if mistaken and not lifecycle.damaged else ""
         if not reporting:
             return f"no replica reports that their data differs ({[*data.values()]})"
         votes = Counter(booked for host, booked in data.items() if _has_own_state(host))
