@@ -13,7 +13,7 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 from stretto.replication.group import Status
-from stretto.replication.messages import CheckpointChunk, DoViewChange, Entries
+from stretto.replication.messages import CheckpointChunk, DoViewChange, Entries, StartViewChange
 from stretto.testing.stage import Stage
 
 SECOND = 1_000 * MS
@@ -130,6 +130,17 @@ def test_a_view_does_not_wait_for_a_busy_leader_that_has_not_joined_it():
             replica.on_message(1, Busy(20 * step))
         stage.run(20 * MS, without(1))
     assert [(replica.leader, replica.group.status) for replica in (r0, r2)] == [(2, Status.NORMAL)] * 2
+
+
+def test_a_view_waits_for_a_busy_follower_that_has_not_joined_it():
+    """With slow disks, each follower is busy until its StartViewChange leaves. The view is about to start then."""
+    stage, _ = lagging(3, ())
+    r0, r1, _ = stage.replicas
+    r1.on_message(0, StartViewChange(r0.group.incarnations, 3))
+    stage.run(40 * MS, without(1))
+    r1.on_message(2, Busy(40))
+    stage.run(30 * MS, without(1))
+    assert r1.view == 3
 
 
 @pytest.mark.thorough
