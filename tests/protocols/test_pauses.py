@@ -72,13 +72,17 @@ def test_a_busy_leader_stays_on_the_fast_path_until_its_load_has_been_low_for_a_
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("cluster_version", [PAUSES_VERSION - 1, PAUSES_VERSION])
-def test_writes_do_not_wait_for_followers_that_pause_from_that_cluster_version_on(cluster_version):
+@pytest.mark.parametrize(
+    ("cluster_version", "order", "orders"),
+    [(PAUSES_VERSION, "auto", True), (PAUSES_VERSION - 1, "auto", False), (PAUSES_VERSION, "arrival", False)],
+)
+def test_writes_do_not_wait_for_followers_that_pause_if_the_leader_may_order(cluster_version, order, orders):
     links = Links(Delay("uniform", 95_000, 5_000))
     run = Simulation(
-        SimulationSpec("adaptive", sessions=1, think_ns=4 * MS, links=links, cluster_version=cluster_version), protocol("adaptive")
+        SimulationSpec("adaptive", sessions=1, think_ns=4 * MS, links=links, cluster_version=cluster_version, order=order),
+        protocol("adaptive"),
     )
-    world, random, orders = run.world, Random(0), cluster_version >= PAUSES_VERSION
+    world, random = run.world, Random(0)
     run.load.begin(100_000)
     world.run(SECOND, 10**8)
     for _ in range(60):

@@ -113,7 +113,8 @@ def process(network: Fabric, host: str, *command: str) -> Iterator[subprocess.Po
 def start_cluster(network: Fabric, tmp_path: Path) -> Iterator[Callable[[], list[subprocess.Popen[str]]]]:
     """A function that starts the replicas, and returns two callers on each client's host. The test itself runs on client1."""
     replicas = [{"host": network.plan.address(host), "port": 7000} for host in REPLICAS]
-    config = parse({"replicas": replicas, "security": "none", "timeouts": TIMEOUTS, **tomllib.loads(block("[multicast]"))})
+    order = "arrival"  # or the leader would order whenever this machine is busy, since its followers then pause
+    config = parse({"replicas": replicas, "security": "none", "timeouts": TIMEOUTS, "order": order, **tomllib.loads(block("[multicast]"))})
 
     def start() -> list[subprocess.Popen[str]]:
         cluster = LocalCluster.create(tmp_path, config, lambda index: network.command(REPLICAS[index]))

@@ -95,7 +95,7 @@ class PathChoice(Part):
     @property
     def _minds_pauses(self) -> bool:
         """On one host, replicas take turns on the cores, and the slow path would only need more of them."""
-        return self._has_several_hosts and self._cluster_version >= PAUSES_VERSION
+        return self._is_automatic and self._has_several_hosts and self._cluster_version >= PAUSES_VERSION
 
     @property
     def _cluster_version(self) -> int:
