@@ -74,10 +74,11 @@ def network(request: pytest.FixtureRequest) -> Iterator[Network]:
     made.down()
 
 
-# The tests end commands as Ctrl-C and a closed terminal do. A background job inherits an ignored SIGINT, and one under nohup an ignored
-# SIGHUP; their children would ignore these too.
+# The tests end commands as Ctrl-C and a closed terminal do. A background job inherits an ignored SIGINT and SIGQUIT, and one under nohup an
+# ignored SIGHUP; their children would ignore these too.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
+signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 
 _END_SECONDS = 30.0
 

@@ -298,7 +298,7 @@ def test_an_observer_with_an_edit_copies_the_state_unless_it_would_lose_data(pro
     assert "Booking.receipt would be lost" in start_observer(project, start_stretto)[1].communicate(timeout=60)[1]
 
 
-def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(project, start_stretto):
+def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(project, start_stretto, monkeypatch):
     project.start(DISK)
     project.edit(WITH_FEE)
     address, member = start_observer(project, start_stretto)
@@ -310,6 +310,7 @@ def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(pro
     member.kill()
     member.wait()
     project.edit(BOOKINGS)
+    monkeypatch.setenv("STRETTO_ACCEPT_EDIT", project.fingerprint())  # needed if the call's write digest has reached the disk
     start_observer(project, start_stretto, address)
     wait_for((project.directory / "new.data" / "before-edit").exists, "the old files are kept")
     project.run("backup rescue new.data/before-edit saved")

@@ -68,7 +68,7 @@ def test_address_that_the_machine_lacks_is_skipped_unless_it_is_the_only_one(mon
     with listener:
         assert listener.getsockname()[0] == "127.0.0.1"
     del found[1]
-    with pytest.raises(OSError, match=r"[Aa]ddress"):
+    with pytest.raises(OSError, match=r"(?i)address"):
         asyncio.run(listeners_at("localhost", 0, 1))
 
 
