@@ -85,7 +85,9 @@ class Edits:
         if not self._may_differ:
             return False
         if address == self._starting:
-            if self.edition_at(address).number == self._started.get(address, Edition()).number:
+            previous = self._started.get(address, Edition())
+            may_ask_again = previous.accepts_loss  # that start may have crashed before its checkpoint was stored
+            if self.edition_at(address).number == previous.number and not may_ask_again:
                 return False
             self.refused += 1
             start = self._start_refused
