@@ -304,6 +304,8 @@ def test_a_new_member_with_an_edit_keeps_the_data_and_stores_its_fingerprint(pro
     address, member = start_observer(project, start_stretto)
     wait_for(lambda: address in project.run("member list"), "the new replica is joining")
     project.run(f"member replace 127.0.0.1:{project.cluster.config.replicas[2].port} {address}")
+    for index in 0, 1:  # or they would outvote the new member
+        project.restart(index)
     project.run("call charge 2 100")
     wait_for(lambda: any(b"charge\x02" in log.read_bytes() for log in project.directory.glob("new.data/*.seg")), "it has the call")
 
