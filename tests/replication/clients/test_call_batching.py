@@ -108,15 +108,17 @@ def test_large_results_make_small_requests() -> None:
     assert [len(request.operations) for request in caller.sent()] == [2]
 
 
-def burst(caller: Caller, count: int, size: int, *, order: int = 0, result: bytes = b"", call_ns: int = 0) -> list[list[int]]:
-    """Make these calls at once, 20 ms from a replica that takes `call_ns` for each. Returns each request's calls, by round trip."""
+def burst(
+    caller: Caller, count: int, size: int, *, order: int = 0, result: bytes = b"", call_ns: int = 0, round_trip_ns: int = 20 * MS
+) -> list[list[int]]:
+    """Make these calls at once, to a replica that takes `call_ns` for each. Returns each request's calls, by round trip."""
     for _ in range(count):
         caller.client.call(bytes(size), lambda _: None, order=order)
     caller.end_burst()
     rounds = []
     while requests := caller.sent():
         rounds.append([len(request.operations) for request in requests if request.session])
-        caller.port.advance(20 * MS + sum(rounds[-1]) * call_ns)
+        caller.port.advance(round_trip_ns + sum(rounds[-1]) * call_ns)
         for request in requests:
             caller._opened += 1
             opened = (msgspec.msgpack.encode(SESSION + caller._opened),)
@@ -163,6 +165,10 @@ def test_requests_stay_in_datagrams_while_no_stream_can_be_opened(order: int) ->
     assert max(map(max, warm_burst(caller, 64, 1_000, order=order))) == 1
     Firewalled.passes_tcp = True
     assert warm_burst(caller, 64, 1_000, order=order) == [[64]]
+
+
+def test_a_request_does_not_grow_within_a_short_round_trip() -> None:
+    assert max(warm_burst(Caller(), 100, 100, order=7, round_trip_ns=MS // 5)) == [13]
 
 
 def test_a_request_grows_no_further_than_its_limits() -> None:
