@@ -2,7 +2,7 @@
 
 It is part of the replicated configuration, so a changed rule applies from one log position on at
 every replica, and an older log replays as it ran. Version 1 has the rules of release 0.2,
-version 2 those of 0.3, version 3 those of 0.4, and version 4 those of 0.5.
+version 2 those of 0.3, version 3 those of 0.4, version 4 those of 0.5, and version 5 those of 0.6.
 """
 
 CLUSTER_VERSION = 5
