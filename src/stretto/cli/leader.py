@@ -37,8 +37,10 @@ def command() -> None:
 def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
     """Transfer leadership to replica INDEX. The default is the follower that lags least.
 
-    Calls pause for one view change. Use this before the leader's machine is disconnected: the others notice a lost machine only after
-    leader_timeout_ms. A follower that lags leads once it has caught up. Exit status 1 if another replica leads afterwards.
+    Use this before the leader's machine is disconnected: the others notice a lost machine only after leader_timeout_ms.
+
+    Calls pause briefly for each view change, and one is usually enough. A follower that lags passes the view on, so the command tries
+    again once it has caught up. Exit status 1 if another replica leads afterwards.
     """
     from stretto.replication.messages import TransferLeadership, TransferReply
     from stretto.runtime.admin.metrics import require_admin
