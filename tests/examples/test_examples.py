@@ -33,12 +33,12 @@ def session(file: Path) -> str:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
-    """A copy of the examples; a cluster that was started there is stopped."""
+    """A copy of the examples; the clusters that were started there are stopped."""
     directory = tmp_path / "examples"
     shutil.copytree(EXAMPLES, directory, ignore=shutil.ignore_patterns("__pycache__"))
     yield directory
-    if (directory / "cluster.toml").exists():
-        LocalCluster(directory).stop()
+    for file in directory.rglob("cluster.toml"):
+        LocalCluster(file.parent).stop()
 
 
 SHOWN = [name for name in NAMES if name != "small/__init__.py"]  # a protocol; see test_small.py

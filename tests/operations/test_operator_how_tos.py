@@ -138,7 +138,8 @@ def test_pages_from_deployment_to_quorum_loss(machines):
     machines.run("stretto kv put greeting lost")
     assert restore(machines, "orders.backup") == "hello\n"
     recover_from_quorum_loss(machines)
-    machines.run(*(command.replace("--seconds 10", "--seconds 0.2 --warm-up 0") for command in commands("capacity")))
+    sizing = [command for command in commands("capacity") if command not in commands("capacity#Split a full cluster")]  # see test_split.py
+    machines.run(*(command.replace("--seconds 10", "--seconds 0.2 --warm-up 0") for command in sizing))
 
 
 @pytest.fixture
