@@ -1,0 +1,14 @@
+"""The measurement behind the cost of the shop's order in `docs/performance.md`, with few orders. Never how fast anything is."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.release, pytest.mark.thorough, pytest.mark.processes, pytest.mark.own_python]
+
+
+def test_both_kinds_of_record_are_measured():
+    output = subprocess.check_output([sys.executable, Path(__file__).with_name("order_cost.py"), "20"], encoding="utf-8")
+    assert output.count(" per order ") == 2
