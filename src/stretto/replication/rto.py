@@ -66,6 +66,11 @@ class Rto:
         self._mean = None
         self.timeout = min(2 * self.timeout, self._longest)
 
+    def undo_doubling(self, round_trip: int) -> None:
+        """Lower a timeout that was only doubled, and not learned, to what this round trip justifies."""
+        if self._mean is None:
+            self.timeout = min(self.timeout, self._shortest + 2 * round_trip)
+
     def after(self, attempts: int, random: Random) -> int:
         """How long to wait after transmission number `attempts`: the limit doubles each time, and the wait is 25 to 100% of it."""
         longest = min(self.timeout << attempts - 1, self._longest)

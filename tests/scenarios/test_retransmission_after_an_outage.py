@@ -1,0 +1,65 @@
+"""A client's retransmission timeout doubles while no replica replies. What becomes of it when they reply again."""
+
+from __future__ import annotations
+
+import pytest
+
+from support.timed_cluster import SECOND, Cluster
+
+MILLISECOND = SECOND // 1000
+
+
+def call_in_a_loop(cluster):
+    """Returns the list that gets the time of each result."""
+    client, answered_ns = cluster.clients[0], []
+
+    def call_again(outcome):
+        if type(outcome) is bytes:
+            answered_ns.append(cluster.world.now_ns)
+            cluster.world.stop()
+        client.node.call(b"", call_again)
+
+    client.submit(client.node.call, b"", call_again)
+    return answered_ns
+
+
+@pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
+@pytest.mark.parametrize("down_s", [2, 4, 12])
+def test_a_request_that_is_lost_after_an_outage_is_soon_sent_again(name, down_s, monkeypatch):
+    cluster = Cluster(name, durability="disk")
+    cluster.call()
+    for machine in cluster.replicas:
+        cluster.lifecycle.crash(machine)
+    answered_ns = call_in_a_loop(cluster)
+    cluster.run(down_s)
+    node, lost = cluster.clients[0].node, []
+
+    def lose_the_first(sent, transmit=node.transmit):
+        if sent.transmissions == 1 and sent.request.operations and not lost:
+            lost.append(sent.request)
+        else:
+            transmit(sent)
+
+    monkeypatch.setattr(node, "transmit", lose_the_first)
+    for machine in cluster.replicas:
+        cluster.lifecycle.restart(machine)
+    restarted_ns = cluster.world.now_ns
+    while len(answered_ns) < 2:
+        assert cluster.world.now_ns < restarted_ns + 10 * SECOND
+        cluster.run(1)
+
+    assert lost
+    assert answered_ns[1] - restarted_ns < 0.6 * SECOND
+
+
+@pytest.mark.parametrize(("round_trip_ms", "timeout_ms"), [(0, 20), (100, 220), (700, 640)])
+def test_replicas_that_were_only_slow_keep_the_timeout_that_their_late_replies_justify(round_trip_ms, timeout_ms):
+    pacing = Cluster().clients[0].node._pacing
+    for _ in range(5):
+        pacing.rto.double()
+    pacing.on_missing_time(round_trip_ms * MILLISECOND)
+    pacing.on_missing_time(0)
+
+    pacing.on_replicas_back([])
+
+    assert pacing.timeout_ns == timeout_ms * MILLISECOND
