@@ -28,7 +28,8 @@ run bench "${writes[@]}" --delay-ms 0.25,1 --durability disk --systems stretto,m
 run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
 run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
 python ../tests/everyday/round_trips.py || status=1
-run bench "${eight[@]}" --delay-ms 1 --durability disk --calls mix:90 --value-bytes 4000 --seconds 1 --systems stretto,redis-wait,etcd
+run bench "${eight[@]}" --delay-ms 1 --durability disk --calls mix:90 --value-bytes 4000 --seconds 1 \
+    --systems stretto,multipaxos,redis-wait,etcd
 run bench "${eight[@]}" --delay-ms 0.25 --calls mix:90 --degrade pauses --seconds 3 --systems stretto,multipaxos,redis-wait,etcd
 
 run reproduce --quick --only measured --out "$results"
