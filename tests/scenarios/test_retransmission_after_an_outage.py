@@ -57,9 +57,26 @@ def test_replicas_that_were_only_slow_keep_the_timeout_that_their_late_replies_j
     pacing = Cluster().clients[0].node._pacing
     for _ in range(5):
         pacing.rto.double()
-    pacing.on_missing_time(round_trip_ms * MILLISECOND)
-    pacing.on_missing_time(0)
+    pacing.note_outage()
+    pacing.on_time_reply(round_trip_ms * MILLISECOND)
+    pacing.on_time_reply(0)
 
-    pacing.on_replicas_back([])
+    pacing.end_outage([])
 
     assert pacing.timeout_ns == timeout_ms * MILLISECOND
+
+
+def test_a_client_with_rare_and_slow_calls_keeps_its_timeout_while_it_is_idle():
+    cluster = Cluster()
+    cluster.call()
+    cluster.run(0.1)
+    node = cluster.clients[0].node
+    node._pacing.rto.double()
+    cluster.run(3)
+    assert not node._clock.is_known
+    timeouts_ns = []
+    node.on_sent = lambda *_: timeouts_ns.append(node._pacing.timeout_ns)
+
+    cluster.call()
+
+    assert timeouts_ns == [40 * MILLISECOND]
