@@ -22,7 +22,7 @@ For your own service, begin each stored key with its slot, and call `_open_slot`
 - No operation spans clusters. Hash the tenant's name, so that keys which change together share a slot.
 - A cluster that is restored from a backup forgets later moves. That loses rows, or opens a slot in two clusters. So use disks, and after
   a move back up all clusters and discard their older backups.
-- Clients and movers ask cluster `a` first, so keep it even if it has no slots.
+- Clients and movers ask cluster `a` first, and then follow each move. So keep every cluster, even one without slots.
 
 Run it, in this folder. Ada is in slot 392, and Bob in slot 928.
 
@@ -240,7 +240,7 @@ def main(words: list[str]) -> None:
         clusters = cache(lambda name: stack.enter_context(stretto.connect(f"{name}/cluster.toml")).service(Accounts))
         router = Router(clusters)
         match words:
-            case ["enroll", name]:
+            case ["enroll", name] if name.isalnum():
                 clusters(name).enroll(name)
             case ["deposit", key, amount] if amount.isdecimal():
                 balance = router.call(key, lambda accounts: accounts.deposit(key, int(amount)))
@@ -262,3 +262,5 @@ if __name__ == "__main__":
         main(sys.argv[1:])
     except (Frozen, StrettoError, TypeError) as error:  # TypeError: a key or an amount is out of range
         sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit("interrupted; if that was a move, a slot may be frozen, so run it again")
