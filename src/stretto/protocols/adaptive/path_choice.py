@@ -99,7 +99,7 @@ class PathChoice(Part):
 
     @property
     def _cluster_version(self) -> int:
-        """A plain `StateMachine` has no configuration entries, so its cluster keeps the version of its bootstrap."""
+        """A machine without versions, as in simulations, has no configuration entries, and keeps the version of its bootstrap."""
         initial = 1 if self.group.epoch else initial_cluster_version(self.group.first)
         return max(self.state.configuration.cluster_version, initial)
 
