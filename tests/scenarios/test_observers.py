@@ -433,8 +433,14 @@ def test_an_observer_stops_unless_it_has_the_stored_types_of_the_members(sources
         assert "other stored types" in observed.port.stopped
 
 
-def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():
-    """The upgrade, a call after it and the observer's mark come in one message. Its process takes a moment to end."""
+@pytest.mark.parametrize("has_outcomes", [True, False])
+def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade(has_outcomes, monkeypatch):
+    """The upgrade, a call after it and the observer's mark come in one message. Its process takes a moment to end.
+
+    Members of release 0.5 send no outcomes, whose difference would silence the observer too.
+    """
+    if not has_outcomes:
+        monkeypatch.setattr(Observer, "_compare", lambda observer, source, _, compare=Observer._compare: compare(observer, source, None))
     observed = Observed(code=Announced)
     stage, reads = observed.stage, observed.observer.reads
     observed.add(1)
