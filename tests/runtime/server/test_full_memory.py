@@ -16,6 +16,8 @@ from stretto.runtime.local.cluster import LocalCluster, loopback_config
 FREE_BYTES = 60_000_000
 VALUE_BYTES = 30_000
 TOO_MANY = FREE_BYTES // VALUE_BYTES
+# Without a limit at its start, a replica reserves no stacks, and each thread that overlaps another takes 8 MiB of FREE_BYTES for good.
+LIMITED = ["prlimit", f"--as={500 << 20}"]
 
 
 def is_stored(client, number):
@@ -32,7 +34,7 @@ def is_stored(client, number):
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_full_cluster_refuses_writes_until_keys_are_deleted(tmp_path, clusters, durability):
     config = loopback_config(1, "unreplicated", "stretto.apps.kv:KeyValueStore", durability=durability)
-    clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
+    clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config, lambda address: LIMITED))
     cluster.start()
     pid = fetch_metrics(config, 0, 30)["pid"]
     size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
