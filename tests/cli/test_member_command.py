@@ -838,10 +838,16 @@ def test_all_machines_restart_before_the_new_members_learn_of_the_change(machine
     monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
     ask_leader = member_command.ask_leader
 
-    def pause_and_ask(*request):
+    def signal_new_members(number):
         for address in new:
-            machines.processes[address].send_signal(signal.SIGSTOP)
-        return ask_leader(*request)
+            machines.processes[address].send_signal(number)
+
+    async def pause_and_ask(*request):
+        signal_new_members(signal.SIGSTOP)
+        reply = await ask_leader(*request)
+        if reply.progress is not None:  # they have not replied to the leader yet, so the command will ask again
+            signal_new_members(signal.SIGCONT)
+        return reply
 
     monkeypatch.setattr(member_command, "ask_leader", pause_and_ask)
     member_command.command.main(["add", *new, "--config", str(file)], standalone_mode=False)
