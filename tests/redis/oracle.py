@@ -496,6 +496,14 @@ def has_hidden_order(command: Command, kind: bytes) -> bool:
     return kind == b"set" or (b"ALPHA" in command and (kind == b"zset" or b"LIMIT" in command))
 
 
+def may_decode_undefined_score(command: Command, store: Store) -> bool:
+    """Whether a geospatial command names a key with a score below -2^63, such as -inf. Redis's point for it depends on the processor."""
+    if not command[0].upper().startswith(b"GEO"):
+        return False
+    counts = (store.call([b"ZCOUNT", key, b"-inf", b"(%d" % -(2**63)], 2) for key in command[1:3])
+    return any(kind == ":" and int(count) > 0 for kind, count in counts)
+
+
 def by_value(reply: Reply) -> Reply:
     """A reply with large and small numbers as such: Redis 7.0 writes them with all digits, and 7.2 with as many as are needed."""
     if isinstance(reply, tuple | list):
@@ -535,7 +543,7 @@ def compare(
                     continue  # Redis 7.2 looks only at the lowest 32 bits of the index
                 if command[0].upper() in (b"PFADD", b"PFMERGE") and not b"".join(command[1:2]).startswith(b"hy"):
                     continue  # commands for strings would find it, and it is never sparse here
-                if waits_long(command) or (server.is_older and is_newer(command, script)):
+                if waits_long(command) or may_decode_undefined_score(command, ours) or (server.is_older and is_newer(command, script)):
                     continue
                 expected, found = theirs.call(sent), ours.call(sent, protocol)
                 if script:  # where an error was is reported by Redis alone, if the function was called last
