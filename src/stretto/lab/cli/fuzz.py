@@ -169,8 +169,8 @@ def _run_all(totals: Totals, keeper: corpus.Keeper, hunt: Hunt, limits: Limits, 
         task = progress.add_task(totals.in_short(), total=1.0)
         try:
             for outcome in hunt.outcomes():
+                totals.add(outcome)  # first, so that Ctrl-C leaves no saved run uncounted
                 keeper.keep(outcome)
-                totals.add(outcome)
                 if isinstance(outcome, Finding):
                     print_finding(console, outcome)
                 progress.update(task, completed=limits.part_done(totals, monotonic() - began), description=totals.in_short())
