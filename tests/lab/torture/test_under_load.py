@@ -73,9 +73,12 @@ def view(cluster: LocalCluster) -> int:
 @pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
-@pytest.mark.flaky(reason="compares the throughput of two periods, between which the load of other tests may change")
+@pytest.mark.flaky(reason="on a busy machine, a replica may get no core during the 20 ms in which it may run")
 def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protocol: str) -> None:
-    """Each is stopped for 80 ms of every 100, as by a processor quota, and at other times than the others."""
+    """Each is stopped for 80 ms of every 100, as by a processor quota, and at other times than the others.
+
+    While no two run at once, a call takes about one such period, however fast the machine is.
+    """
     cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(3, protocol, "stretto.apps.kv:KeyValueStore"))
     over = threading.Event()
 
@@ -104,9 +107,9 @@ def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protoco
     finally:
         over.set()
         cluster.stop()
-    share = len(answers.between(begun, ended)) / (ended - begun) / (len(answers.between(begun - 2, begun)) / 2)
-    print(f"\n{protocol}, a fifth of the time: {share:.0%} of the calls, {changes} view changes in {ended - begun:.0f} s")
-    assert share > 0.02
+    mean_call_s = CALLERS * (ended - begun) / max(1, len(answers.between(begun, ended)))
+    print(f"\n{protocol}, a fifth of the time: a call takes {mean_call_s:.2f} s, {changes} view changes in {ended - begun:.0f} s")
+    assert mean_call_s < 0.2
     assert changes < 40
 
 
