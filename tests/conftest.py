@@ -15,16 +15,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import settings
 
-import forks
-import reserved_ports
-
 if TYPE_CHECKING:
-    from hosting import Processes
     from stretto.core.config import ClusterConfig
     from stretto.lab.torture.namespaces import Network
     from support.edited_services import Sources
+    from support.hosting import Processes
 
 pytest.register_assert_rewrite("support")
+
+from support import forks, reserved_ports  # noqa: E402  (only a later import is rewritten)
 
 # How long an example takes says nothing on a machine that others use too. CI draws the same examples in every run.
 settings.register_profile("stretto", deadline=None, print_blob=True, derandomize=os.environ.get("CI") == "true")
@@ -41,7 +40,7 @@ os.environ.pop("STRETTO_CLUSTER", None)  # or commands without --config would ch
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[Callable[..., Processes]]:
     """Starts the replica processes of a configuration, and ends them after the test."""
-    from hosting import Processes
+    from support.hosting import Processes
 
     started: list[Processes] = []
 

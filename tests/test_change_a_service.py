@@ -10,7 +10,7 @@ from textwrap import dedent
 import pytest
 
 from stretto.runtime.local.cluster import LocalCluster, in_service
-from waiting import wait_for
+from support.waiting import wait_for
 
 PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
 INDEXED, OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))

@@ -18,11 +18,11 @@ from threading import Event
 import pytest
 
 import stretto
-from forks import forked, outcome
 from stretto.core.config import load_config
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address, replica_port
 from stretto.runtime.admin.metrics import fetch_metrics, is_normal, metrics_or_none
-from waiting import wait_for
+from support.forks import forked, outcome
+from support.waiting import wait_for
 
 RELEASES = Path(__file__).parent.parent / "examples" / "upgrade"
 

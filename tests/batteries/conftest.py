@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import stretto
-from combined_clusters import Start, config_of
+from support.combined_clusters import Start, config_of
 
 
 @pytest.fixture

@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import stretto
-from combined_clusters import Start, config_of
 from stretto import ApplicationError
 from stretto.batteries import AsyncIds, Counters, Ids
 from stretto.testing import check_service, local
+from support.combined_clusters import Start, config_of
 
 
 @pytest.mark.thorough

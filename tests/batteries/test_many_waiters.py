@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 import stretto
-from combined_clusters import config_of
 from stretto.batteries import Queues, hold_async, take_async
 from stretto.lab.bench.waiters import measure
+from support.combined_clusters import config_of
 
 pytestmark = pytest.mark.processes
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import stretto
-from combined_clusters import Start, config_of
 from stretto.testing import local
+from support.combined_clusters import Start, config_of
 
 pytestmark = pytest.mark.xdist_group("pages")
 

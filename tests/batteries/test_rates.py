@@ -9,10 +9,10 @@ import pytest
 from hypothesis import strategies as st
 
 import stretto
-from combined_clusters import Start, config_of
 from stretto import ApplicationError
 from stretto.batteries import RateLimits
 from stretto.testing import check_service, local
+from support.combined_clusters import Start, config_of
 
 
 @pytest.mark.thorough

@@ -12,10 +12,10 @@ from uuid import UUID
 import pytest
 
 import stretto
-from combined_clusters import Start, config_of
 from stretto import ClusterClosed
 from stretto.batteries import Records, changes_of, waiting, watch, watch_async, watches
 from stretto.batteries.queues import topic_of
+from support.combined_clusters import Start, config_of
 
 
 @pytest.mark.processes

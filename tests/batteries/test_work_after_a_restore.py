@@ -9,7 +9,7 @@ import pytest
 
 import stretto
 from stretto.batteries import Job, Queues, work
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes]
 

@@ -10,7 +10,7 @@ from http.client import HTTPSConnection
 from helm_client import make_certificate, tool
 
 from stretto.runtime.net.ports import free_ports
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 class ControlPlane:

@@ -6,7 +6,7 @@ import pytest
 from control_plane import ControlPlane
 from helm_client import REDIS, HelmError, helm, render
 
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 

@@ -14,7 +14,7 @@ import redis
 from stretto.cli.main import run
 from stretto.lab.torture.namespaces import CLIENTS
 from support.ipv6_networks import ipv6_address, needs_ipv6, switch_to_ipv6
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("network", [4], indirect=True)]
 

@@ -6,12 +6,12 @@ from itertools import chain, count, cycle, repeat
 
 import pytest
 
-from hosting import local_config
 from stretto.catalog import protocol_for
 from stretto.cli import copying
 from stretto.core.errors import ClusterUnavailable
 from stretto.runtime.admin.member_status import MemberStatus
 from stretto.storage.backup import BackupWriter
+from support.hosting import local_config
 
 
 @pytest.mark.parametrize(

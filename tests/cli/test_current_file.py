@@ -8,7 +8,6 @@ import shutil
 import pytest
 
 import stretto
-from forks import forked, outcome
 from stretto.batteries import Counters
 from stretto.cli.main import run
 from stretto.core.cluster_url import ClusterUrl
@@ -18,7 +17,8 @@ from stretto.runtime.datadir.config_file import LAST_CONFIG
 from stretto.runtime.host import bootstrap
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.ports import free_ports
-from waiting import wait_for
+from support.forks import forked, outcome
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.processes
 

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from forks import outcome
 from stretto.core.config import ClusterConfig, Member
 from stretto.lab.torture.namespaces import CLIENTS, host_address, replica_port
 from stretto.runtime.admin.status import ask_members, leader_of, statuses_of
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.forks import outcome
 from support.terminals import shell_in
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("lock")]
 

@@ -21,7 +21,6 @@ import msgspec
 import pytest
 
 import stretto
-from forks import outcome
 from stretto.batteries import Counters
 from stretto.cli import member as member_command
 from stretto.cli.asking import load_present
@@ -37,8 +36,9 @@ from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.admin.status import deposed_leaders
 from stretto.runtime.local.cluster import loopback_config
 from stretto.storage.backup import read_header
+from support.forks import outcome
 from support.machines import Machines
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 async def completes(*_: object) -> bytes:

@@ -7,12 +7,12 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from forks import forked, outcome
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.datadir.config_file import LAST_CONFIG
 from stretto.runtime.datadir.moved_service import refuse_moved_service
 from stretto.runtime.local.cluster import loopback_config
 from support.bootstrap import begin
+from support.forks import forked, outcome
 
 SHOP = """
 import logging

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from hosting import patient
 from stretto.cli.kv import Store
 from stretto.cli.main import run
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.hosting import patient
 
 
 @pytest.mark.processes

@@ -10,7 +10,7 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 NULL = "stretto.core.state_machine:NullMachine"
 

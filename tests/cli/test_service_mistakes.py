@@ -11,7 +11,7 @@ import pytest
 import stretto
 from stretto.core.errors import OutcomeUnknown
 from stretto.runtime.local.cluster import LocalCluster
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.thorough
 

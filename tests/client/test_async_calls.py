@@ -10,10 +10,10 @@ import signal
 import pytest
 
 import stretto
-from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
 from support.configurations import CALM
+from support.hosting import local_config
 
 pytestmark = pytest.mark.processes
 

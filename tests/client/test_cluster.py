@@ -17,7 +17,6 @@ import msgspec
 import pytest
 
 import stretto
-from hosting import Processes, local_config
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore, NotANumber
 from stretto.client.calls import Calls
@@ -34,6 +33,7 @@ from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.replication.clients.session_client import SessionClient
 from stretto.services.service import ServiceMachine
 from stretto.testing import RecordingPort
+from support.hosting import Processes, local_config
 
 Start = Callable[[ClusterConfig], Processes]
 

@@ -11,8 +11,6 @@ import pytest
 from contract_services import Accounts, Bank, Overdrawn
 
 import stretto
-from hosting import Processes, local_config, patient
-from http_gateways import running_gateway
 from stretto.batteries import (
     Locks,
     NoJob,
@@ -30,6 +28,8 @@ from stretto.batteries import (
 )
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Interest
 from stretto.testing import EmbeddedCluster
+from support.hosting import Processes, local_config, patient
+from support.http_gateways import running_gateway
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("connection contract")]
 

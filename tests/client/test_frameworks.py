@@ -14,11 +14,11 @@ from textwrap import dedent
 import pytest
 
 import stretto
-from app_servers import running
-from hosting import local_config, patient
 from stretto.apps.kv import KeyValueStore
 from stretto.runtime.local.cluster import LocalCluster
-from waiting import wait_for
+from support.app_servers import running
+from support.hosting import local_config, patient
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.thorough
 

@@ -14,12 +14,12 @@ import uvloop
 from msgspec.structs import replace
 
 import stretto
-from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import AsyncIds, Counters, Locks, Queues, hold, take
 from stretto.transactions import Store
 from support.configurations import with_keys
-from waiting import wait_for
+from support.hosting import local_config
+from support.waiting import wait_for
 
 Shop = stretto.combine(KeyValueStore, Counters, Locks, Queues)
 

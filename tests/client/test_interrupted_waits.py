@@ -14,7 +14,6 @@ from unittest.mock import Mock
 import pytest
 
 import stretto
-from hosting import local_config
 from stretto import Event
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.keepalive import renewing
@@ -23,7 +22,8 @@ from stretto.client.subscription import Subscription
 from stretto.client.waiter import StartedCall
 from stretto.transactions import Store
 from stretto.transactions.steps import Later
-from waiting import wait_for
+from support.hosting import local_config
+from support.waiting import wait_for
 
 
 def interrupted(step, work):

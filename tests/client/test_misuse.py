@@ -11,9 +11,9 @@ from unittest import mock
 import pytest
 
 import stretto
-from hosting import local_config
 from stretto.batteries import Ids, Locks, NotLocked, Queues, hold, hold_async, take, take_async
 from stretto.testing import local
+from support.hosting import local_config
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 

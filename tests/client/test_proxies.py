@@ -8,10 +8,10 @@ import pytest
 from contract_services import Accounts, Bank, Overdrawn
 
 import stretto
-from hosting import local_config, patient
 from stretto.batteries import Queues, hold
 from stretto.client.embedded.connections import EmbeddedConnection
 from stretto.testing import EmbeddedCluster, local
+from support.hosting import local_config, patient
 
 PROXIES = {
     "blocking": lambda: stretto.connect(Bank).service(Accounts),

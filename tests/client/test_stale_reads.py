@@ -18,8 +18,6 @@ from unittest.mock import Mock
 import pytest
 
 import stretto
-from forks import outcome
-from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Counters, Records
 from stretto.catalog import protocol
@@ -30,8 +28,10 @@ from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.stale_reader import OnStaleReply
 from stretto.replication.messages import StaleReply
 from stretto.runtime.admin.discovery import present_members
+from support.forks import outcome
+from support.hosting import local_config
 from support.machines import Machines
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 def start_observer(machines: Machines, number: int) -> None:
@@ -46,7 +46,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
     """Three members, an observer, and two spare machines."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
     with Machines(tmp_path, 6) as made:
-        made.configure(3, "combined_services:Everything", *request.param)
+        made.configure(3, "support.combined_services:Everything", *request.param)
         made.begin(made.places[:3])
         start_observer(made, 3)
         yield made
@@ -243,7 +243,7 @@ def test_stale_read_completes_in_a_thread_that_outlives_the_main_one() -> None:
     """Executors take no work any more then."""
     program = """if True:
         import threading, stretto
-        from hosting import local_config
+        from support.hosting import local_config
         from stretto.apps.kv import KeyValueStore
 
         def work():

@@ -13,17 +13,17 @@ from unittest.mock import Mock
 import pytest
 
 import stretto
-from hosting import Processes, local_config
-from publishing_services import Shop
 from stretto import ApplicationError, ClusterClosed, Event, EventsMissed, OperationFailed, catalog
 from stretto.client.subscription import Subscription
 from stretto.core.config import ClusterConfig, Timeouts
 from stretto.replication.reads import events as events_module
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.system.shared_loop import SharedLoop
+from support.hosting import Processes, local_config
+from support.publishing_services import Shop
 
 Start = Callable[..., Processes]
-SERVICE = "publishing_services:Shop"
+SERVICE = "support.publishing_services:Shop"
 
 
 def config_of(protocol: str = "adaptive", replicas: int = 3, **changes: Any) -> ClusterConfig:

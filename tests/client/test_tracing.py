@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from hosting import local_config, patient
-from http_gateways import running_gateway
+from support.hosting import local_config, patient
+from support.http_gateways import running_gateway
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes]
 

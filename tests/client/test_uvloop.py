@@ -3,8 +3,8 @@
 import uvloop
 
 import stretto
-from hosting import local_config
 from stretto.apps.kv import KeyValueStore
+from support.hosting import local_config
 
 
 def test_datagrams_and_streams_carry_calls(processes):

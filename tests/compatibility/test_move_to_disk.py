@@ -18,7 +18,7 @@ from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports
 from support.bootstrap import begin
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes, pytest.mark.own_python]
 

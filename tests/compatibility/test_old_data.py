@@ -19,7 +19,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.redis.store import RedisStore
 from stretto.runtime.local.cluster import LocalCluster, in_service
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.processes
 

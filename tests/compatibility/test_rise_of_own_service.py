@@ -13,7 +13,7 @@ from stretto.core.config import Limits, Timeouts
 from stretto.runtime.admin.health import is_whole, warned
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.local.cluster import loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.release, pytest.mark.processes, pytest.mark.own_python]
 

@@ -20,7 +20,7 @@ from stretto.runtime.host.bootstrap import begin
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.server.sd_notify import ANSWERS_S
 from stretto.security.keys import new_keyring, write_keys
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough, pytest.mark.own_python]
 

@@ -12,7 +12,7 @@ from stretto.batteries import Queues
 from stretto.core.config import Timeouts
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.local.cluster import loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes, pytest.mark.own_python]
 

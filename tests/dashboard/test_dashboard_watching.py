@@ -10,7 +10,7 @@ from stretto.dashboard import watching
 from stretto.dashboard.history import Latencies
 from stretto.dashboard.watching import Latency, Watcher
 from stretto.runtime.local.cluster import loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 def test_a_timeout_is_no_latency(monkeypatch):

@@ -11,12 +11,12 @@ from urllib.parse import urlsplit
 import pytest
 from msgspec.structs import replace
 
-from browser import Browser, browsing
 from stretto.core.config import ClusterConfig
 from stretto.dashboard.history import Event, History, Latencies
 from stretto.dashboard.server import serving_dashboard
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.browser import Browser, browsing
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes]
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.runtime.local.cluster import LocalCluster
+from support.kinds import all_if_thorough
 
 pytestmark = pytest.mark.xdist_group("pages")
 

@@ -14,7 +14,7 @@ import stretto
 from history import Ledger
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.testing import local
-from waiting import wait_for
+from support.waiting import wait_for
 
 TABLE = "CREATE TABLE entries (key INTEGER PRIMARY KEY, account TEXT, cents INTEGER)"
 

@@ -13,10 +13,10 @@ from uuid import UUID
 import httpx
 import pytest
 
-from app_servers import running
 from stretto.runtime.admin.status import described
 from stretto.runtime.local.cluster import LocalCluster
-from waiting import wait_for
+from support.app_servers import running
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.thorough
 

@@ -24,7 +24,7 @@ from split import Accounts, Frozen, Moved, Router, WrongCluster, move_slot, slot
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.services.service import ServiceCodec, newest
 from stretto.testing import check_service, local
-from waiting import wait_for
+from support.waiting import wait_for
 
 EXAMPLES = Path(split.__file__).parent
 SLOT = 256

@@ -17,12 +17,12 @@ import pytest
 from gateway_services import Desk
 
 import stretto
-from hosting import local_config, patient
-from http_gateways import Gateway, running_gateway
 from stretto.batteries import NoJob, NotLocked, Queues, hold, hold_async, take, take_async
 from stretto.client.http.wire import HEARTBEAT_S
 from stretto.runtime.net.ports import free_ports
-from waiting import wait_for
+from support.hosting import local_config, patient
+from support.http_gateways import Gateway, running_gateway
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.release, pytest.mark.thorough]
 

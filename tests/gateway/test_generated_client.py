@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from hosting import local_config, patient
-from http_gateways import running_gateway
+from support.hosting import local_config, patient
+from support.http_gateways import running_gateway
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 

@@ -11,10 +11,10 @@ import pytest
 from gateway_services import Desk
 
 import stretto
-from hosting import Processes, local_config, patient
-from http_gateways import running_gateway
 from stretto.client.http import wire
 from stretto.runtime.net.pending_logins import MAX_LOGIN_BYTES
+from support.hosting import Processes, local_config, patient
+from support.http_gateways import running_gateway
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http access")]
 

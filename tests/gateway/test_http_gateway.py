@@ -11,14 +11,14 @@ import msgspec
 import pytest
 from gateway_services import Desk, Item
 
-import forks
 import stretto
-from hosting import Processes, local_config, patient
-from http_gateways import running_gateway
 from stretto.batteries import Counters
 from stretto.client.http import wire
 from stretto.runtime.net.ports import free_ports
-from waiting import wait_for
+from support import forks
+from support.hosting import Processes, local_config, patient
+from support.http_gateways import running_gateway
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http gateway")]
 

@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-import forks
+from support import forks
 
 PAGE = (Path(__file__).parents[2] / "docs/how-to/call-over-http.md").read_text()
 

@@ -13,11 +13,11 @@ import gateway_services
 import pytest
 
 import stretto
-from hosting import local_config, patient
-from http_gateways import running_gateway
 from stretto.batteries import Counters, Queues, take
 from stretto.client.http import blocking
-from waiting import wait_for
+from support.hosting import local_config, patient
+from support.http_gateways import running_gateway
+from support.waiting import wait_for
 
 ADD = Counters.add_to_counter
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from stretto.core.config import load_config
 from stretto.lab.torture.namespaces import host_address, replica_port
-from waiting import wait_for
+from support.waiting import wait_for
 
 ROOT = Path(__file__).parents[2]
 SUBNET = host_address(0).removesuffix("1")

@@ -12,7 +12,7 @@ from manual_machines import SUBNET, Machines, blocks, commands
 from stretto.core.config import load_config
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.security.keys import read_keyring
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("network", [5], indirect=True)]
 
@@ -150,7 +150,7 @@ def one_machine(machines):
 
 def test_replace_restore_and_skip_on_one_machine(one_machine):
     machines = one_machine
-    shutil.copy(Path(__file__).parents[1] / "endless_services.py", machines.directory)
+    shutil.copy(Path(__file__).parents[1] / "support/endless_services.py", machines.directory)
     machines.run("stretto cluster init --service endless_services:Endless --durability disk", "stretto cluster up", "stretto call add 5")
 
     old = load_config(machines.directory / "cluster.toml").replicas[1]

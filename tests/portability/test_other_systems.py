@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from http_gateways import running_gateway
 from stretto.cli import other_systems
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.http_gateways import running_gateway
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent.parent

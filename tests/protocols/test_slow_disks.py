@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from hosting import local_config
 from stretto.catalog import protocol
 from stretto.core.sync_times import SAMPLES, SyncTimes
 from stretto.lab.simulation.disk import DiskTimes
@@ -20,6 +19,7 @@ from stretto.replication.messages import Request
 from stretto.replication.part import Shared
 from stretto.replication.pending import PendingRequests
 from stretto.testing import RecordingPort
+from support.hosting import local_config
 
 US, MS, SECOND = 10**3, 10**6, 10**9
 

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import redis
-from forks import forked
-from hosting import Processes, local_config
 from stretto.cli.redis_clusters import LARGEST_REQUEST_BYTES, LARGEST_RESULT_BYTES, REDIS_STORE
 from stretto.core.config import ClusterConfig, Limits, Timeouts
 from stretto.runtime.admin.metrics import is_normal
+from support.forks import forked
+from support.hosting import Processes, local_config
 
 
 class Server(NamedTuple):

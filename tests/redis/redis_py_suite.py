@@ -61,7 +61,7 @@ def run(folder, protocol, is_real, options):
     from gateways import config_of, serving
     from oracle import Server
 
-    from hosting import patient
+    from support.hosting import patient
 
     assert [line.split(":")[0].strip() for line in Path("/proc/net/route").read_text().splitlines()[1:]] == [], "this network has routes"
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)

@@ -21,11 +21,11 @@ from gateways import Server, config_of, serving
 from oracle import Store, running_server
 
 import redis
-from forks import forked
 from stretto.core.errors import ConfigurationError
 from stretto.core.state_machine import encode
 from stretto.redis.migrate import Connection, Copying, connect
 from stretto.redis.store import Answer
+from support.forks import forked
 
 pytestmark = [
     pytest.mark.xdist_group("redis copying"),

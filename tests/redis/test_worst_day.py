@@ -23,10 +23,10 @@ import tasks
 from gateways import config_of, serving
 
 import redis
-from forks import forked
 from stretto.runtime.net.ports import free_ports
+from support.forks import forked
 from support.task_workers import COUNT, SQUARES, wait_for_port, working
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis programs"), pytest.mark.thorough]
 

@@ -12,7 +12,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from kinds import all_if_thorough
 from stretto import catalog
 from stretto.core.config import Limits
 from stretto.core.results import LARGE
@@ -26,6 +25,7 @@ from stretto.replication.rsm.log import encode_entry
 from stretto.replication.shortcut import NeverOpen, Shortcut
 from stretto.testing import Stage, stage
 from stretto.testing.stage import InFlight
+from support.kinds import all_if_thorough
 
 SEED = int(os.environ.get("STRETTO_SEED", "1"))
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from hosting import Hosting, Scenario
 from stretto.core.config import ClusterConfig
 from stretto.runtime.host import bursts
 from stretto.runtime.host.io_loop import PlainWire
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.system.loop import DatagramLoop
+from support.hosting import Hosting, Scenario
 
 
 @pytest.fixture

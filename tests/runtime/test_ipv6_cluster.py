@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 import stretto
-from hosting import PATIENT
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member, load_config
 from stretto.lab.torture.namespaces import CLIENTS, replica_port
 from stretto.runtime.admin.metrics import metrics_or_none
 from support.bootstrap import begin
 from support.configurations import with_keys
+from support.hosting import PATIENT
 from support.ipv6_networks import ipv6_address, needs_ipv6, switch_to_ipv6
 from support.timer_services import Alarms
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough, needs_ipv6, pytest.mark.parametrize("network", [4], indirect=True)]
 

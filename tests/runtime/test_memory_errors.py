@@ -16,10 +16,10 @@ from random import Random
 import pytest
 
 import stretto
-from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits
 from support.configurations import with_keys
+from support.hosting import local_config
 
 SOURCE = Path(stretto.__file__).parent
 EXTENSIONS = [str(file.relative_to(SOURCE).with_suffix("")) for file in sorted(SOURCE.rglob("*.c"))]

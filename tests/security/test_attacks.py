@@ -23,7 +23,6 @@ import msgspec
 import pytest
 
 import stretto
-from hosting import Processes, local_config
 from stretto import NotPermitted, OutcomeUnknown
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig, Member, Timeouts
@@ -33,7 +32,8 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.net.mmsg import Datagram, send_many
 from stretto.security.keys import Keyring, client_key, new_keyring, revoked, rotated, write_keys
-from waiting import wait_for
+from support.hosting import Processes, local_config
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("attacks")]
 

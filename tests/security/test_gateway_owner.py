@@ -14,11 +14,11 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from hosting import Processes, local_config
 from stretto.cli.redis_clusters import REDIS_STORE
 from stretto.runtime.net.peer_user import peer_uid, refusal_unless_owner
 from stretto.security.keys import new_keyring, write_keys
-from waiting import wait_for
+from support.hosting import Processes, local_config
+from support.waiting import wait_for
 
 OTHER = 60_001
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 import stretto
-from hosting import local_config
 from stretto.cli.main import run
 from stretto.core.config import load_config
 from stretto.core.config_http import Http
@@ -17,6 +16,7 @@ from stretto.core.roles import Role
 from stretto.redis.migrate import connect
 from stretto.runtime.net.users import User
 from stretto.security.keys import client_key, new_keyring, read_keys, write_keys
+from support.hosting import local_config
 
 
 @pytest.mark.parametrize("mangle", [str, repr, lambda text: text.replace('"', ""), lambda text: b64encode(text.encode()).decode()])

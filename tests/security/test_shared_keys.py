@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from hosting import local_config
 from stretto.core.errors import ClusterUnavailable
 from stretto.runtime.admin import metrics
 from stretto.security.keys import new_keyring, write_keys
+from support.hosting import local_config
 
 
 def test_the_metrics_of_a_cluster_with_another_name_are_refused(processes, tmp_path):

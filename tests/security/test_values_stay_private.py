@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 import stretto
-from hosting import patient
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.core.state_machine import method_of
@@ -18,8 +17,9 @@ from stretto.dashboard.history import History, Latencies
 from stretto.dashboard.server import data
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.services.service import ServiceMachine
+from support.hosting import patient
 from support.secret_service import Vault
-from waiting import wait_for
+from support.waiting import wait_for
 
 SECRET = "s3cret"
 ODD = 2

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.lab.cli.simulate import simulation_of
 from stretto.lab.fuzzing.corpus import Entry, load
+from support.kinds import all_if_thorough
 
 FAILURES = load(Path(__file__).parent)
 

@@ -12,11 +12,11 @@ from typing import cast
 
 import pytest
 
-from endless_services import Endless
 from stretto import Service, operation
 from stretto.core.state_machine import Interrupted
 from stretto.services import interruption
 from stretto.services.service import ServiceCodec, ServiceMachine
+from support.endless_services import Endless
 
 CODEC = ServiceCodec(Endless)
 

@@ -19,14 +19,14 @@ from pathlib import Path
 from msgspec.structs import replace
 
 import stretto
-from publishing_services import Shop
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits, Timeouts
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.net.ports import free_ports
 from support.bootstrap import begin
+from support.publishing_services import Shop
 from support.resp import wire
-from waiting import wait_for
+from support.waiting import wait_for
 
 HOST, LARGE, CLIENTS = "127.0.0.1", bytes(30_000), 5
 OF_CONNECTIONS = ("stretto.gateway", "stretto.redis", "stretto.client", "stretto.runtime", "aiohttp", "socket")

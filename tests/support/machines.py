@@ -6,12 +6,12 @@ import time
 from pathlib import Path
 
 import stretto
-from forks import forked, outcome
 from stretto.core.config import load_config
 from stretto.core.config_http import host_and_port
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.net.ports import free_ports
 from support.bootstrap import begin
+from support.forks import forked, outcome
 
 SILENCE = "no member (listed in .* )?(answers|replies)|no process waits at|does not respond|cannot reach a majority|no follower is ready"
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import count
 from random import Random
 
-from local_groups import SPLITS, World
 from stretto.transactions import TransactionalStore
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.steps import Later, Pause
 from stretto.transactions.transaction import Draft
+from support.local_groups import SPLITS, World
 
 
 class Groups(World):

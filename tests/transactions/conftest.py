@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 import stretto
-from hosting import Processes, local_config
 from stretto.core.config import ClusterConfig, Timeouts
+from support.hosting import Processes, local_config
 
 GROUPS = ("north", "south", "west")
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from local_groups import Client, World
 from stretto.core.errors import RequestTimeout
 from stretto.transactions import BadTransaction, Conflict
 from stretto.transactions.participant import LASTS_NS
 from stretto.transactions.steps import Ask
 from stretto.transactions.transaction import Draft
+from support.local_groups import Client, World
 
 WRITES = ("append a", "append m", "append t")
 

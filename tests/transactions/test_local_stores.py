@@ -10,7 +10,6 @@ from itertools import count
 
 import pytest
 
-from local_groups import SPLITS, World
 from stretto.core.errors import (
     ApplicationError,
     ClusterClosed,
@@ -25,6 +24,7 @@ from stretto.core.errors import (
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, GroupReset, GroupUnavailable, Store
 from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Ask
+from support.local_groups import SPLITS, World
 
 
 class Connection:

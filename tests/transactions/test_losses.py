@@ -11,13 +11,13 @@ from random import Random
 
 import pytest
 
-from local_groups import SPLITS, Client, World
 from stretto.core.errors import ClusterReset, OutcomeUnknown, RequestTimeout, StrettoError
 from stretto.transactions import Conflict, GroupReset, GroupUnavailable
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.participant import LASTS_NS
 from stretto.transactions.ranges import is_within
 from stretto.transactions.transaction import Draft
+from support.local_groups import SPLITS, Client, World
 
 KEYS = "abmt"
 

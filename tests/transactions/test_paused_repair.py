@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from local_groups import Client
 from stretto.core.errors import SessionExpired, StrettoError
 from stretto.transactions import GroupUnavailable
 from stretto.transactions.coordinator import Coordinator
+from support.local_groups import Client
 from support.repairable_groups import Groups, run_until
 
 

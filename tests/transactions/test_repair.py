@@ -8,13 +8,13 @@ from random import Random
 
 import pytest
 
-from local_groups import SPLITS, Client, World
 from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, StrettoError
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.ranges import hashed
 from stretto.transactions.transaction import Draft
+from support.local_groups import SPLITS, Client, World
 from support.repairable_groups import Groups, run_until
 
 KEYS = "abmntu"

@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from local_groups import World
 from stretto.core.errors import RequestTimeout
 from stretto.lab.verify.anomalies import Anomaly
 from stretto.services.combine import combine
@@ -16,6 +15,7 @@ from stretto.transactions import TransactionalStore
 from stretto.transactions.directory import Directory
 from stretto.transactions.participant import Decision, Holder, Participant, Seen
 from stretto.transactions.steps import Ask
+from support.local_groups import World
 
 KEYS = "amt"
 GROUPS = ("first", "second", "third")

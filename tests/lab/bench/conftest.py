@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from stretto.lab.bench.sites import emulated
-from waiting import alive, wait_for
+from support.waiting import alive, wait_for
 
 
 @pytest.fixture

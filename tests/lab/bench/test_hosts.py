@@ -27,7 +27,7 @@ from stretto.lab.bench.sites.host import Host
 from stretto.lab.bench.sites.hosts_file import Entry, HostsFile, Machines
 from stretto.lab.bench.sites.networks import ADDRESSES, GROUP, Network
 from stretto.lab.support.children import child
-from waiting import alive, wait_for
+from support.waiting import alive, wait_for
 
 PAGE = (Path(__file__).parents[3] / "docs/how-to/benchmark-your-network.md").read_text(encoding="utf-8")
 FILE = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1]

@@ -8,7 +8,7 @@ import pytest
 
 from stretto.cli.main import run
 from stretto.lab.bench import pauses
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 def is_stopped(process):

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.cli.main import run
 from stretto.lab.support.netns import WHERE
 from stretto.lab.torture.leftovers import remove_leftovers
 from stretto.lab.torture.schedule import KINDS
+from support.kinds import all_if_thorough
 
 TORTURE = ["torture", "--grace-ms", "600000"]  # how long calls stand still depends on the machine
 

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from forks import get_context
 from stretto.catalog import protocol_names
 from stretto.cli.main import run
 from stretto.lab.cli.fuzz import Limits, run_spec
 from stretto.lab.fuzzing.totals import Totals
 from stretto.lab.simulation.result import FoundViolation
 from stretto.lab.simulation.spec import SimulationSpec
+from support.forks import get_context
 
 SMALL = ("--replicas", "3", "--operations-per-run", "30")
 

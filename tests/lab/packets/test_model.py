@@ -12,7 +12,6 @@ import numpy as np
 import pytest
 from numpy.typing import ArrayLike
 
-from kinds import all_if_thorough
 from stretto.core.errors import ConfigurationError
 from stretto.lab.packets import live
 from stretto.lab.packets import run as model
@@ -26,6 +25,7 @@ from stretto.multicast.groups import Group, place
 from stretto.multicast.rules import Rules
 from stretto.multicast.topologies import fat_tree, leaf_spine, twelve_switches
 from stretto.multicast.topology import Topology
+from support.kinds import all_if_thorough
 
 from . import oracle
 from .oracle import Oracle

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address, Message, Port
 from stretto.core.protocol import BOOTSTRAP, Start
@@ -24,6 +23,7 @@ from stretto.lab.simulation.network import Delay, DirectNetwork, Links
 from stretto.lab.simulation.world import Costs, Machine, World
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
+from support.kinds import all_if_thorough
 
 INTERVAL_NS = 500_000
 STEADY = Links(Delay("constant", 20_000), Delay("constant", 0))

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from kinds import all_if_thorough
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.fuzzing.swarm import draw_spec
@@ -11,6 +10,7 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
+from support.kinds import all_if_thorough
 
 CODEC = ServiceCodec(KeyValueStore)
 

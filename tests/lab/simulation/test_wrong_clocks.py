@@ -8,7 +8,6 @@ from typing import get_args
 import msgspec
 import pytest
 
-from kinds import all_if_thorough
 from stretto import catalog
 from stretto.core.config import Order
 from stretto.lab.bench.simulated import measure_simulated
@@ -20,6 +19,7 @@ from stretto.lab.simulation.spec import WRONG_NS, SimulationSpec, WrongClock
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.leases import check_leases
 from stretto.lab.verify.violation import Violation
+from support.kinds import all_if_thorough
 
 REORDERING = Links(transit=Delay("constant", 20_000), skew=Delay("uniform", 0, 25_000))
 

@@ -18,7 +18,7 @@ from stretto.lab.testbed.sending import open_socket
 from stretto.lab.testbed.session import install
 from stretto.multicast.designs import Design
 from stretto.multicast.groups import Group
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("testbed")
 

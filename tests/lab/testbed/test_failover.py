@@ -7,7 +7,6 @@ from collections import Counter
 import msgspec
 import pytest
 
-from kinds import all_if_thorough
 from stretto.core.errors import ConfigurationError
 from stretto.lab.packets.queues import NEVER
 from stretto.lab.testbed import failover
@@ -19,6 +18,7 @@ from stretto.lab.testbed.failover import _Span as Span
 from stretto.multicast.designs import Design
 from stretto.multicast.groups import Group, place
 from stretto.multicast.topologies import named
+from support.kinds import all_if_thorough
 
 MS = 1_000_000_000
 """In picoseconds."""

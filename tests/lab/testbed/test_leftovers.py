@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.lab.support import netns
 from stretto.lab.testbed import fabric, record
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.plan import Plan
 from stretto.multicast.topologies import named
+from support.kinds import all_if_thorough
 
 from .conftest import leftovers
 

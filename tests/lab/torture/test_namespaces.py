@@ -15,7 +15,7 @@ from stretto.lab.torture import namespaces
 from stretto.lab.torture.faults import cut_rules
 from stretto.lab.torture.namespaces import ALL_MULTICAST, CLIENTS, Network, host_address, replica_port
 from stretto.lab.torture.schedule import ScheduledFault
-from waiting import wait_for
+from support.waiting import wait_for
 
 GROUP = "239.83.84.1"
 EVERYONE = {(one, other) for one in range(3) for other in range(3) if one != other}

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 import stretto
-from kinds import all_if_thorough
-from separate_hosts import ALL_MULTICASTS, cluster_in
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.torture.namespaces import CLIENTS, Network, replica_port
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster
-from waiting import wait_for
+from support.kinds import all_if_thorough
+from support.separate_hosts import ALL_MULTICASTS, cluster_in
+from support.waiting import wait_for
 
 
 def metrics(cluster: LocalCluster, index: int) -> dict[str, Any]:

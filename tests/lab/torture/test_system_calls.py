@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.cli.main import run
 from stretto.core.errors import ConfigurationError
 from stretto.lab.torture.system_calls import CALLS, ERRORS, STORING, Sweep, Tried, check_tracing, kinds
+from support.kinds import all_if_thorough
 
 EACH = ["replica:recvmmsg:ENOMEM", "gateway:accept4:EMFILE", "client:recvmmsg:ENOMEM", "observer:accept4:EMFILE", "dashboard:socket:EMFILE"]
 EACH += ["replica:mmap:ENOMEM", "observer:bind:ENOMEM"]

@@ -13,13 +13,13 @@ from time import monotonic, sleep
 import pytest
 
 import stretto
-from kinds import all_if_thorough
-from separate_hosts import cluster_in
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import StrettoError
 from stretto.lab.torture.namespaces import Network, replica_port
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.kinds import all_if_thorough
+from support.separate_hosts import cluster_in
 
 CALLERS = 16
 

@@ -13,7 +13,7 @@ from oracle import Connection
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import GIVEN_UP_SECONDS
 from stretto.redis.store import ENOUGH_REPLY_BYTES
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis blocked clients")]
 

@@ -8,7 +8,7 @@ from gateways import gateway
 
 import redis
 from stretto.cli.main import run
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("changed users")]
 

@@ -13,7 +13,7 @@ from stretto.core.errors import RequestTimeout
 from stretto.redis.gateway.server import Gateway
 from stretto.runtime.net.users import with_password
 from support.resp import Transport
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis fences")
 

@@ -27,7 +27,7 @@ from stretto.redis.gateway.connection import UNPARSED_BYTES
 from stretto.redis.gateway.registry import MAX_CLIENTS
 from stretto.runtime.net.users import read_users
 from support.resp import wire
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
 

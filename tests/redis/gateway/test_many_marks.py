@@ -9,7 +9,7 @@ from oracle import Connection
 from stretto.cli.redis_clusters import LARGEST_REQUEST_BYTES, LARGEST_RESULT_BYTES
 from stretto.redis.gateway import blocked
 from stretto.redis.store import MAX_MARKED
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis many marks")
 

@@ -22,7 +22,7 @@ from stretto.lab.verify.history import Operation
 from stretto.lab.verify.linearizability import OK, check
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.services.service import ServiceCodec
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis several gateways")]
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.core.errors import ApplicationError
 from stretto.replication.messages import OPEN_SESSION, Request
 from stretto.replication.rsm import checkpoint_policy as checkpoints
@@ -17,6 +16,7 @@ from stretto.replication.rsm.state import ReplicatedState
 from stretto.services import containers, sharded_dict
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
+from support.kinds import all_if_thorough
 
 CLIENT = 9
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from hosting import local_config
 from stretto.core.errors import ClusterUnavailable
 from stretto.core.framing import VERSION
 from stretto.core.membership import Membership
@@ -16,6 +15,7 @@ from stretto.runtime.admin.member_status import SILENT, MemberStatus, decode_sta
 from stretto.runtime.admin.metrics import ask
 from stretto.runtime.admin.status import described
 from stretto.runtime.net.tcp import with_length
+from support.hosting import local_config
 
 KEYS = [field.encode_name for field in msgspec.structs.fields(MemberStatus)]
 

@@ -7,7 +7,7 @@ from stretto.catalog import service_class
 from stretto.cli.main import run
 from stretto.runtime.admin.platforms import platform_difference
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 SERVICE = """\
 import os, stretto

@@ -15,7 +15,6 @@ import msgspec
 import pytest
 
 import stretto
-from hosting import Note, Processes, local_config
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.queues import Job, Queues
@@ -35,7 +34,8 @@ from stretto.runtime.datadir.stream import MAX_RECORDS
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.server.replica import run_replica
 from stretto.storage.files import NoSpace, StorageFailure
-from waiting import wait_for
+from support.hosting import Note, Processes, local_config
+from support.waiting import wait_for
 
 DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica, UNREPLICATED.client)
 

@@ -9,8 +9,6 @@ from pathlib import Path
 import pytest
 
 import stretto
-from forks import forked
-from hosting import patient
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
@@ -18,7 +16,9 @@ from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.datadir.identity_file import IdentityFile
 from stretto.runtime.local.cluster import in_service, loopback_config
 from support.bootstrap import begin
-from waiting import wait_for
+from support.forks import forked
+from support.hosting import patient
+from support.waiting import wait_for
 
 
 def test_identity_is_stored_and_read_back(tmp_path: Path) -> None:

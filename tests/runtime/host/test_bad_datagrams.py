@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 import stretto
-from hosting import Processes, local_config
-from kinds import all_if_thorough
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 from support.bad_datagrams import Hostile
+from support.hosting import Processes, local_config
+from support.kinds import all_if_thorough
 
 DATAGRAMS = int(os.environ.get("STRETTO_BAD_DATAGRAMS", "20000"))
 BETWEEN_CALLS = 50

@@ -9,12 +9,12 @@ from random import Random
 import pytest
 
 import stretto
-from hosting import PATIENT, Processes
 from stretto import catalog
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member, Multicast
 from stretto.lab.support import netns
 from stretto.lab.torture.namespaces import Network, host_address, replica_port
+from support.hosting import PATIENT, Processes
 
 PRIVATE_HOST, PRIVATE_PORT = "172.17.0.2", 40_000
 ROUTERS = (1, 2)

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from hosting import Note, Recorder, local_config
 from stretto import catalog
 from stretto.core.framing import Framing
 from stretto.runtime.host import bursts
@@ -26,6 +25,7 @@ from stretto.security.channels import SecureChannels
 from stretto.security.keys import new_keyring, write_keys
 from stretto.security.layout import ALL, BY_STREAM
 from support.bad_datagrams import Hostile
+from support.hosting import Note, Recorder, local_config
 
 pytestmark = pytest.mark.skipif(Wire is PlainWire, reason="the C extension is not built")
 

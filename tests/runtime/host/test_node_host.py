@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from hosting import Hosting, Note, Recorder, Scenario, local_config
 from stretto.core.config import ClusterConfig, Limits
 from stretto.core.framing import Framing
 from stretto.runtime.host import bursts
@@ -18,6 +17,7 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 from stretto.runtime.net.mmsg import PlainReceiver, plain_send_many
 from stretto.runtime.net.tcp import with_length
+from support.hosting import Hosting, Note, Recorder, Scenario, local_config
 
 Play = Callable[[ClusterConfig, Scenario], None]
 MS = 1_000_000
@@ -278,7 +278,7 @@ def test_a_node_may_use_its_port_while_it_is_built(play: Play) -> None:
                 port.send(1, Note(2))
                 port.set_timer("early", 0)
 
-        import hosting as module
+        from support import hosting as module
 
         other = hosting.replica(1)
         plain, module.Recorder = module.Recorder, Eager  # type: ignore[misc]

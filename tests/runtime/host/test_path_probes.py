@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hosting import Hosting, Note, Recorder, Scenario, local_config
 from stretto.core.config import ClusterConfig, Epoch, Limits
 from stretto.core.framing import VERSION
 from stretto.runtime.host.path_probes import Path, Probe, frame_of, probe_in
 from stretto.runtime.net.addresses import endpoint_of, endpoint_to_int, member_endpoint
+from support.hosting import Hosting, Note, Recorder, Scenario, local_config
 
 Play = Callable[[ClusterConfig, Scenario], None]
 MS = 1_000_000

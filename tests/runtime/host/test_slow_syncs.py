@@ -11,12 +11,12 @@ from contextlib import closing
 
 import pytest
 
-from hosting import Note, local_config
 from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.host import bursts, sync_thread
 from stretto.runtime.host.sync_thread import SyncThread
+from support.hosting import Note, local_config
 
 DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica, UNREPLICATED.client)
 CONFIG = local_config(1)

@@ -3,9 +3,9 @@
 import asyncio
 import socket
 
-from hosting import Note, local_config
 from stretto.core.config import Limits
 from stretto.runtime.net.send_queue import SendQueue
+from support.hosting import Note, local_config
 
 
 def test_connection_may_break_when_writing_resumes(play, monkeypatch):

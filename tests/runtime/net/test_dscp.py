@@ -9,10 +9,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from hosting import local_config
 from stretto.core.config import ClusterConfig, parse
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets, reopen_sockets
+from support.hosting import local_config
 
 
 def marked(config: ClusterConfig, dscp: int) -> ClusterConfig:

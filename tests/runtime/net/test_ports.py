@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from forks import outcome
 from stretto.core.config import load_config
 from stretto.runtime.net import ports
+from support.forks import outcome
 
 
 def test_free_ports_are_outside_the_ephemeral_range() -> None:

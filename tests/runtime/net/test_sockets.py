@@ -8,12 +8,12 @@ import socket
 import msgspec
 import pytest
 
-from hosting import GROUP, local_config
 from stretto.core.config import ClusterConfig, Member, Multicast
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.net.addresses import endpoint_of, member_endpoint, text_of
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
+from support.hosting import GROUP, local_config
 
 
 def refused(config: ClusterConfig, index: int = 0) -> str:

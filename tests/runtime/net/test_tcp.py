@@ -15,13 +15,13 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from hosting import Hosting, Note, Recorder, Scenario, local_config
 from stretto.core.config import ClusterConfig, Limits
 from stretto.core.framing import Framing
 from stretto.runtime.net import tcp as streams_module
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 from stretto.runtime.net.admin_frames import AdminFrames
 from stretto.runtime.net.tcp import frame_prefix, with_length
+from support.hosting import Hosting, Note, Recorder, Scenario, local_config
 
 Play = Callable[[ClusterConfig, Scenario], None]
 LARGE = bytes(100_000)

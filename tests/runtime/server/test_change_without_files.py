@@ -8,7 +8,7 @@ import pytest
 
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 
 @pytest.mark.processes

@@ -12,7 +12,6 @@ import pytest
 from msgspec.structs import replace
 
 import stretto
-from hosting import patient
 from stretto.catalog import protocol_for
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
@@ -29,7 +28,8 @@ from stretto.runtime.net.ports import free_ports
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.system import file_reload
 from stretto.security.keys import client_key, new_keyring, revoked, rotated, write_keys
-from waiting import wait_for
+from support.hosting import patient
+from support.waiting import wait_for
 
 
 @pytest.mark.parametrize(

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 
 import stretto
-from endless_services import Endless
-from kinds import all_if_thorough
 from stretto.cli.main import run
 from stretto.core.config import Timeouts
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.endless_services import Endless
+from support.kinds import all_if_thorough
+from support.waiting import wait_for
 
 pytestmark = pytest.mark.processes
 
@@ -29,7 +29,7 @@ class Cluster:
     """A cluster of the endless service."""
 
     def __init__(self, clusters: list[LocalCluster], directory: Path, protocol: str = "adaptive", durability: str = "memory") -> None:
-        config = loopback_config(3, protocol, "endless_services:Endless", durability=durability)  # type: ignore[arg-type]
+        config = loopback_config(3, protocol, "support.endless_services:Endless", durability=durability)  # type: ignore[arg-type]
         self.processes = LocalCluster.create(directory, msgspec.structs.replace(config, timeouts=TIMEOUTS))
         self.file = str(self.processes.file)
         clusters.append(self.processes)

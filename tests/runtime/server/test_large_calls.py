@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 import stretto
-from kinds import all_if_thorough
-from large_services import Large
 from stretto.core.config import Timeouts
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.kinds import all_if_thorough
+from support.large_services import Large
+from support.waiting import wait_for
 
 TIMEOUTS = Timeouts(leader_timeout_ms=2_000, view_change_timeout_ms=2_000, request_timeout_ms=300_000)
 """Long enough for a busy machine."""
@@ -23,7 +23,7 @@ class Cluster:
     """Three replicas whose results may have so many bytes."""
 
     def __init__(self, clusters: list[LocalCluster], directory: Path, protocol: str, max_result_bytes: int) -> None:
-        config = loopback_config(3, protocol, "large_services:Large")
+        config = loopback_config(3, protocol, "support.large_services:Large")
         limits = msgspec.structs.replace(config.limits, max_result_bytes=max_result_bytes)
         self.processes = LocalCluster.create(directory, msgspec.structs.replace(config, timeouts=TIMEOUTS, limits=limits))
         clusters.append(self.processes)

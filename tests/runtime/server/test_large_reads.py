@@ -9,16 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 import stretto
-from large_services import Large
 from stretto.core.config import Timeouts
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.large_services import Large
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough]
 
 
 def test_no_call_fails_when_the_replica_that_sends_large_results_is_killed(clusters, tmp_path):
-    config = loopback_config(3, "adaptive", "large_services:Large", max_datagram_bytes=1_472)
+    config = loopback_config(3, "adaptive", "support.large_services:Large", max_datagram_bytes=1_472)
     cluster = LocalCluster.create(tmp_path, replace(config, timeouts=Timeouts(request_timeout_ms=60_000)))
     clusters.append(cluster)
     cluster.start()

@@ -13,12 +13,12 @@ import msgspec
 import pytest
 
 import stretto
-from kinds import all_if_thorough
-from slow_services import Slow
 from stretto.core.config import Timeouts
 from stretto.lab.torture.slow_syncs import slower_syncs
 from stretto.runtime.admin.metrics import fetch_metrics
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.kinds import all_if_thorough
+from support.slow_services import Slow
 
 pytestmark = pytest.mark.processes
 
@@ -27,7 +27,7 @@ TIMEOUTS = Timeouts(leader_timeout_ms=800, view_change_timeout_ms=800, request_t
 
 
 def cluster_of(directory: Path, protocol: str, durability: str, timeouts: Timeouts) -> LocalCluster:
-    config = loopback_config(3, protocol, "slow_services:Slow", durability=durability)  # type: ignore[arg-type]
+    config = loopback_config(3, protocol, "support.slow_services:Slow", durability=durability)  # type: ignore[arg-type]
     return LocalCluster.create(directory, msgspec.structs.replace(config, timeouts=timeouts), lambda index: ("env", f"NUMBER={index}"))
 
 
@@ -71,7 +71,7 @@ def test_a_long_operation_changes_no_view(clusters: list[LocalCluster], tmp_path
 
 @pytest.mark.thorough
 def test_a_long_start_logs_its_progress(clusters: list[LocalCluster], tmp_path: Path) -> None:
-    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "slow_services:Slow", durability="disk"))
+    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "support.slow_services:Slow", durability="disk"))
     clusters.append(cluster)
     cluster.start()
     with stretto.connect(cluster.file, request_timeout_ms=60_000) as client:

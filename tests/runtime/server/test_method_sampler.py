@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 import stretto
-from slow_services import Slow
 from stretto.dashboard.history import History, Latencies
 from stretto.dashboard.server import data
 from stretto.runtime.admin.prometheus import Exposition
@@ -14,7 +13,8 @@ from stretto.runtime.admin.status import ask_members
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.server import method_sampler
 from stretto.services.service import ServiceCodec, ServiceMachine
-from waiting import wait_for
+from support.slow_services import Slow
+from support.waiting import wait_for
 
 INTERVAL_S = 0.02
 
@@ -90,7 +90,7 @@ def test_only_unexpected_exceptions_count(replica):
 
 @pytest.mark.processes
 def test_log_metrics_and_dashboard_name_a_slow_and_failing_method(clusters, tmp_path):
-    clusters.append(cluster := LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "slow_services:Slow")))
+    clusters.append(cluster := LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "support.slow_services:Slow")))
     cluster.start()
     with stretto.connect(cluster.file, request_timeout_ms=60_000) as client:
         with pytest.raises(stretto.OperationFailed):

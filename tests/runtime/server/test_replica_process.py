@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from hosting import Processes, local_config
 from stretto import catalog
 from stretto.core.config import ClusterConfig, Epoch, Member
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
@@ -26,6 +25,7 @@ from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.runtime.admin.metrics import fetch_metrics
 from stretto.runtime.datadir.epoch_file import check_same_cluster
 from stretto.runtime.server.replica import run_replica
+from support.hosting import Processes, local_config
 
 Start = Callable[..., Processes]
 NULL = "stretto.core.state_machine:NullMachine"

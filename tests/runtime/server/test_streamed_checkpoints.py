@@ -9,7 +9,7 @@ import stretto
 from stretto.cli.main import run
 from stretto.runtime.admin.metrics import fetch_status, status_or_silent
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from waiting import wait_for
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.own_python]
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 
-from hosting import local_config
 from stretto.core.config import Timeouts
 from stretto.runtime.server import watchdog as module
 from stretto.runtime.server.watchdog import Watchdog
+from support.hosting import local_config
 
 
 def test_alarms_do_not_interrupt_each_other_however_short_the_times_are() -> None:

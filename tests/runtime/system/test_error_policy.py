@@ -7,7 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from hosting import Note, local_config
 from stretto.catalog import protocol_for
 from stretto.core.membership import Membership
 from stretto.runtime.host.bursts import Bursts
@@ -17,6 +16,7 @@ from stretto.runtime.net import sockets
 from stretto.runtime.net.sockets import open_client_sockets
 from stretto.runtime.server.watchdog import Watchdog
 from stretto.runtime.system import timers
+from support.hosting import Note, local_config
 
 CONFIG = local_config(3)
 

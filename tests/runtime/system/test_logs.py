@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from hosting import local_config
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.server import lifecycle
 from stretto.runtime.system import logs
 from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.logs import JsonLine, logging_to
-from waiting import wait_for
+from support.hosting import local_config
+from support.waiting import wait_for
 
 log = logging.getLogger("stretto.test_logs")
 NULL = "stretto.core.state_machine:NullMachine"

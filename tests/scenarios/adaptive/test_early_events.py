@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from publishing_services import Shop
 from stretto.catalog import protocol
 from stretto.protocols.adaptive.path_choice import PathChoice
 from stretto.replication.clients.subscriber import Subscriber
 from stretto.replication.messages import Heartbeat, Prepare, PrepareOk, Published, Request, Subscribe
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Stage
+from support.publishing_services import Shop
 
 SUBSCRIBER = 1 << 21
 SECOND = 1_000_000_000

@@ -6,12 +6,12 @@ from itertools import permutations
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto import Cell, Service, query
 from stretto.core.errors import RequestTimeout
 from stretto.lab.simulation.world import EPOCH_NS
 from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.services.service import ServiceMachine
+from support.kinds import all_if_thorough
 from support.timed_cluster import HOUR_S, PROTOCOLS, SECOND, Cluster
 
 

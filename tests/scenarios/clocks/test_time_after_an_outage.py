@@ -11,11 +11,11 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from kinds import all_if_thorough
 from stretto.core.leases import MARGIN_S, SHARE
 from stretto.lab.simulation.world import EPOCH_NS
 from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.replication.messages import OPEN_SESSION, GetTime, Request
+from support.kinds import all_if_thorough
 from support.timed_cluster import CUT, HOUR_S, RARE_HEARTBEATS, SECOND, Cluster, Links, deafen
 
 OUTAGE_S = 200

@@ -9,11 +9,11 @@ from random import Random
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 from stretto.replication.clocks.samples import origin_of
 from stretto.replication.messages import Join
+from support.kinds import all_if_thorough
 from support.timed_cluster import CUT, HOUR_S, RARE_HEARTBEATS, SECOND, Cluster, Links, deafen
 
 

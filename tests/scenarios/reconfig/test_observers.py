@@ -11,8 +11,6 @@ import msgspec
 import pytest
 from epochs import MS
 
-from kinds import all_if_thorough
-from publishing_services import Shop
 from stretto import Service, operation
 from stretto.catalog import protocol
 from stretto.core.cluster_version import CLUSTER_VERSION
@@ -40,6 +38,8 @@ from stretto.services.service import ServiceMachine, newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import BOOTSTRAP, InFlight, Stage, StagePort
 from support.edited_records import source_of, with_field
+from support.kinds import all_if_thorough
+from support.publishing_services import Shop
 from support.reconfiguration_walks import CODEC, PLANS, WALKS, Sum, Walk
 from support.recreated_clusters import recreate_cluster
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kinds import all_if_thorough
+from support.kinds import all_if_thorough
 from support.reconfiguration_walks import PLANS, WALKS, Walk
 
 

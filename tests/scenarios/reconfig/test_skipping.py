@@ -11,7 +11,6 @@ from typing import Any, cast
 import pytest
 from acting import MS
 
-from kinds import all_if_thorough
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
@@ -22,6 +21,7 @@ from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, ResultReply
 from stretto.replication.replica import Replica
 from stretto.testing.stage import Stage
+from support.kinds import all_if_thorough
 
 REPLICATED = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos"]
 EVERY = [*REPLICATED, "unreplicated"]

@@ -3,11 +3,11 @@
 import pytest
 from acting import MS
 
-from publishing_services import Shop
 from stretto.catalog import protocol, protocol_names
 from stretto.replication.messages import Request
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
+from support.publishing_services import Shop
 
 CODEC = ServiceCodec(Shop)
 ORDER = CODEC.encode("order", ("tea",))

@@ -8,7 +8,6 @@ from typing import cast
 import pytest
 from acting import MS, open_sessions, operations
 
-from kinds import all_if_thorough
 from stretto.catalog import protocol
 from stretto.core.framing import Framing
 from stretto.core.node import Client
@@ -20,6 +19,7 @@ from stretto.replication.messages import OPEN_SESSION, Forward, Heard, Heartbeat
 from stretto.replication.replica import Replica
 from stretto.replication.views.multicast_health import INTERVAL_NS, MANY
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage, StagePort
+from support.kinds import all_if_thorough
 
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos")
 

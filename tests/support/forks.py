@@ -36,13 +36,13 @@ from typing import IO, Any, NoReturn
 
 import pytest
 
-import reserved_ports
 import stretto
 from stretto.cli.main import run
 from stretto.lab.support import netns
 from stretto.runtime.host import node_metrics
 from stretto.runtime.net import ports
 from stretto.runtime.system.pid_file import PidFile, detach
+from support import reserved_ports
 
 STRETTO = (sys.executable, "-m", "stretto")
 

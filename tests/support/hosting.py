@@ -26,7 +26,7 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 from stretto.runtime.server.replica import run_replica, run_sequencer
-from waiting import wait_for
+from support.waiting import wait_for
 
 GROUP = "239.83.84.7"
 PATIENT = Timeouts(request_timeout_ms=60_000)

@@ -8,8 +8,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
-import forks
 import stretto.gateway.server  # noqa: F401 (once, instead of in each fork)
+from support import forks
 
 
 class Gateway(NamedTuple):
@@ -42,7 +42,8 @@ def running_gateway(config, folder, *options, port=0):
     file = folder / "gateway.toml"
     file.write_text(config.to_toml())
     arguments = ["gateway", "--config", str(file), "--listen", f"127.0.0.1:{port}", *map(str, options)]
-    home = Path(import_module(config.service.partition(":")[0]).__file__).parent
+    module = config.service.partition(":")[0]
+    home = Path(import_module(module).__file__).parents[module.count(".")]
     with forks.forked(arguments, cwd=home, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:
             line = process.stdout.readline()
