@@ -172,7 +172,8 @@ class SecureChannels:
 
     Parameters: `keys`, a member's keyring or a client's key; `member`, the address of a member, or None for a client; `members`, how many
     there are; `random_bytes` and `now_ns`, randomness and a monotonic clock; `instance`, that of a client that goes on with another key;
-    `places`, the table of the members' processes; by default they are listed where the owner has them.
+    `places`, the table of the members' processes; by default they are listed where the owner has them;
+    `on_writer(address, name, endpoint)`, called when a client that may write has proved its key.
 
     `node`: the address of this node, which for a client follows from its key.
     """
@@ -187,7 +188,9 @@ class SecureChannels:
         now_ns: Callable[[], int],
         instance: bytes | None = None,
         places: MemberTable | None = None,
+        on_writer: Callable[[Address, str, int], None] = lambda client, name, endpoint: None,
     ) -> None:
+        self._on_writer = on_writer
         self._keys = keys
         self._members = members
         self._owner = owner
@@ -465,6 +468,8 @@ class SecureChannels:
             else:
                 self._evict(node)
                 self._clients[node] = _Client(process, secret, intro.instance)
+                if intro.role != Role.READER:
+                    self._on_writer(node, intro.name, endpoint)
             self._peers[process] = _Peer(node, endpoint, secret, intro.instance, intro.numbers)
         self._owner.place(node, endpoint)
 
