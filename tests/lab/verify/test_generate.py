@@ -7,9 +7,9 @@ from random import Random
 
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.models.kv_workload import workload
-from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.history import Operation
 from stretto.services.service import ServiceMachine
+from support.generated_histories import concurrent_history
 
 
 def history(seed: int, unanswered: float = 0.0) -> list[Operation]:

@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 from stretto.apps.kv import KeyValueStore
 from stretto.core.model import UNKNOWN
 from stretto.lab.models.kv_workload import workload
-from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, UNDECIDED, Verdict, at_most, check, check_steps, is_linearization
 from stretto.lab.verify.parts import partitioned
 from stretto.lab.verify.register import CasRegister
 from stretto.lab.verify.search import Budget, GaveUp, Step, is_new
 from stretto.services.service import ServiceCodec, ServiceMachine
+from support.generated_histories import concurrent_history
 
 _encode = ServiceCodec(KeyValueStore).encode
 

@@ -11,11 +11,11 @@ import pytest
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.models.kv_model import model
 from stretto.lab.models.kv_workload import workload
-from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.linearizability import check, check_steps
 from stretto.lab.verify.picture import MAX_BARS, page
 from stretto.lab.verify.search import Step
 from stretto.services.service import ServiceMachine
+from support.generated_histories import concurrent_history
 
 SVG = "{http://www.w3.org/2000/svg}"
 

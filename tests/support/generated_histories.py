@@ -1,4 +1,4 @@
-"""Generates histories that are linearizable by construction, or contain one planted error, to test the checker and measure its speed."""
+"""Generates histories that are linearizable by construction, or contain one planted error, to test the checker."""
 
 from __future__ import annotations
 
