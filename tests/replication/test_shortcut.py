@@ -19,7 +19,7 @@ from stretto.core.roles import FIRST_READER
 from stretto.core.state_machine import Interrupted, encode
 from stretto.protocols.adaptive.path_choice import PathChoice
 from stretto.replication import shortcut
-from stretto.replication.messages import Query, QueryReply, Request
+from stretto.replication.messages import NO_GIVER, Query, QueryReply, Request
 from stretto.replication.reads.queries import REPLY_BYTES, RESULT_BYTES
 from stretto.replication.rsm.log import encode_entry
 from stretto.replication.shortcut import NeverOpen, Shortcut
@@ -91,7 +91,7 @@ def any_query(rng, client):
     operation = rng.choice([b"1", b"%d" % largest, b"%d" % (largest + 1), b"5001", b"writes", b"interrupted"])
     source, query = (
         client.port.address,
-        Query(rng.randrange(1 << 40), (operation,), client.cluster_tag, rng.choice((None, 0, 1)), rng.random() < 0.7),
+        Query(rng.randrange(1 << 40), (operation,), client.cluster_tag, rng.choice((NO_GIVER, 0, 1))),
     )
     odd_queries = (
         replace(query, cluster_tag=0),

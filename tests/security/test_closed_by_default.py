@@ -24,7 +24,7 @@ def in_empty_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("options", [[], ["--keys"], ["--redis"]])
+@pytest.mark.parametrize("options", [[], ["--redis"]])
 def test_init_makes_keys(options):
     assert run([*INIT, *options, "new"]) == 0
     assert load_config("new/cluster.toml").keys == "new/cluster.keys"

@@ -61,7 +61,7 @@ class Deployment(ExitStack):
         self.folder, self.processes = folder, {}
 
     def start(self):
-        self.config = self._init(".", "--http --keys --service support.garbage:App")
+        self.config = self._init(".", "--http --service support.garbage:App")
         self._init("redis", "--redis --replicas 1")
         self.http_port, self.redis_port, observer_port = free_ports(HOST, 3)
         self.observer = HOST, observer_port

@@ -13,7 +13,7 @@ enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COL
 typedef struct {
     long long until, until_bytes, limit_ns, clients_from, due_ns, cluster_tag, max_result_bytes, matched;
     PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
-    PyObject *read_clock, *admission, *port, *persist, *queries, *query, *query_alone, *relay;
+    PyObject *read_clock, *admission, *port, *persist, *queries, *query, *relay;
 } Preconditions;
 
 typedef struct {
@@ -42,7 +42,6 @@ static long long large, first_reader;
 /* Where the fields of msgspec's structs are. */
 static struct {
     Py_ssize_t client, session, number, time_ns, entropy, operations, last_number, opening, owner, query_number, query_operations, cluster_tag;
-    Py_ssize_t settles;
 } at;
 
 #define FIELD(object, name) FIELD_AT(object, at.name)
@@ -90,14 +89,14 @@ set_preconditions(Shortcut *self, PyObject *tuple, void *Py_UNUSED(closure))
         PyErr_SetString(PyExc_TypeError, "preconditions are a Preconditions, whose columns are a tuple");
         return -1;
     }
-    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOLOOOOOLLLO", &preconditions.until, &preconditions.until_bytes,
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOLOOOOLLLO", &preconditions.until, &preconditions.until_bytes,
                           &preconditions.limit_ns, &preconditions.clients_from, &preconditions.state, &preconditions.log,
                           &PyDict_Type, &preconditions.records, &PyDict_Type, &preconditions.times, &PyList_Type, column,
                           &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3, &PyList_Type, column + 4,
                           &PyList_Type, column + 5, &PyList_Type, &preconditions.made_events, &preconditions.execute,
                           &preconditions.send, &preconditions.reply, &preconditions.view, &PyTuple_Type, &preconditions.rest,
                           &preconditions.read_clock, &preconditions.admission, &preconditions.due_ns, &preconditions.port,
-                          &preconditions.persist, &preconditions.queries, &preconditions.query, &preconditions.query_alone,
+                          &preconditions.persist, &preconditions.queries, &preconditions.query,
                           &preconditions.cluster_tag, &preconditions.max_result_bytes, &preconditions.matched, &preconditions.relay))
         return -1;
     if (PyTuple_GET_SIZE(preconditions.rest) > MAX_REST) {
@@ -352,12 +351,11 @@ static PyObject *
 execute_query(const Preconditions *preconditions, PyObject *source, PyObject *query)
 {
     PyObject *operations = FIELD(query, query_operations), *result;
-    PyObject *run = FIELD(query, settles) == Py_True ? preconditions->query_alone : preconditions->query;
     Py_ssize_t size;
 
     if (PyObject_SetAttr(preconditions->queries, names.answering, operations) < 0)
         return NULL;
-    if ((result = PyObject_CallOneArg(run, PyTuple_GET_ITEM(operations, 0))) == NULL) {
+    if ((result = PyObject_CallOneArg(preconditions->query, PyTuple_GET_ITEM(operations, 0))) == NULL) {
         if (!PyErr_ExceptionMatches(interrupted))
             return NULL;
         PyErr_Clear();
@@ -391,8 +389,7 @@ static int
 reply_to_query(const Preconditions *preconditions, PyObject *source, PyObject *query, long long last, PyObject *result, long long began_ns)
 {
     PyObject *position = NULL, *summary = NULL, *results = NULL, *is_relayed = NULL, *reply = NULL;
-    int settles = FIELD(query, settles) == Py_True;
-    PyObject *is_settled = settles ? PyObject_GetAttr(preconditions->queries, names.is_settled) : Py_NewRef(Py_False);
+    PyObject *is_settled = PyObject_GetAttr(preconditions->queries, names.is_settled);
     int works = is_settled != NULL && (is_relayed = relay_query(preconditions, source, query, is_settled, began_ns)) != NULL &&
                 (position = PyLong_FromLongLong(last)) != NULL && (results = PyTuple_Pack(1, result)) != NULL &&
                 (summary = PyObject_GetAttr(preconditions->log, names.last_hash)) != NULL;
@@ -534,7 +531,6 @@ PyInit__shortcut(void)
           find_field(record_type, "number", &at.last_number) && find_field(record_type, "opening", &at.opening) &&
           find_field(opening_type, "client", &at.owner) && find_field(query_type, "number", &at.query_number) &&
           find_field(query_type, "operations", &at.query_operations) && find_field(query_type, "cluster_tag", &at.cluster_tag) &&
-          find_field(query_type, "settles", &at.settles) &&
           (zero = PyLong_FromLong(0)) != NULL && (no_operations = PyTuple_New(0)) != NULL))
         return NULL;
     if ((module = PyModule_Create(&definition)) != NULL && PyModule_AddType(module, &Shortcut_type) < 0)

@@ -91,8 +91,6 @@ class Preconditions(NamedTuple):
     persist: Callable[[Message], None] | None
     queries: Queries
     query: Callable[[bytes], bytes | None]
-    query_alone: Callable[[bytes], bytes | None]
-    """Replaces `query` for a client that counts settled replies."""
     cluster_tag: int
     max_result_bytes: int
     """The largest result of a query that needs no `Queries.shorten`."""
@@ -169,7 +167,6 @@ class SpeculatingReplica(PeerReplica):
             self.port,
             state.persist,
             queries,
-            queries.query,
             queries.query_alone if queries.may_settle else queries.query,
             cluster_tag_of(group.cluster_id),
             queries.max_whole_bytes,

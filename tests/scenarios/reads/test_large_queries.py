@@ -188,12 +188,6 @@ def test_a_replica_that_is_not_the_giver_sends_no_result(giver):
     assert not cluster.waiting(ResultReply)
 
 
-def test_a_client_of_an_older_release_gets_no_reference():
-    cluster = Cluster()
-    assert [result is None for result in cluster.reply_to(1_000, 1_000, giver=None)] == [False, True]
-    assert cluster.replicas[2].results.held_bytes == 0
-
-
 @pytest.mark.parametrize("reads_first", [False, True])
 def test_results_of_queries_stay_within_the_memory_budget_and_displace_no_others(monkeypatch, reads_first):
     cluster = Cluster()

@@ -125,44 +125,35 @@ def is_settled(cluster, query):
 
 
 def test_no_reply_is_settled_in_memory_on_a_fast_disk_or_by_a_single_replica():
-    slow, fast, query = Cluster(), Cluster(), Query(1, (GET,), settles=True)
+    slow, fast, query = Cluster(), Cluster(), Query(1, (GET,))
     slow.ports[0].sync_ns, fast.ports[0].sync_ns = 2 * MS, MS // 4
     assert [is_settled(each, query) for each in (slow, fast, Cluster(durable=False), Cluster(1))] == [True, False, False, False]
 
 
 def test_a_probe_neither_joins_a_sync_nor_leaves_before_it():
     """If it overtook its query, the client would take that for lost, and send it again as an operation."""
-    cluster, probe = Cluster(), Query(1, (), settles=True)
+    cluster, probe = Cluster(), Query(1, ())
     assert not cluster.replicas[0].joins_sync(probe)
     assert not is_settled(cluster, probe)
 
 
-@pytest.mark.parametrize("settles", [False, True])
-def test_the_leader_relays_a_query_of_another_key_only_for_a_client_that_counts_no_settled_replies(monkeypatch, settles):
+def test_the_leader_does_not_relay_a_settled_query(monkeypatch):
     monkeypatch.setattr(PathChoice, "relays_queries", True)
     cluster = Cluster()
     cluster.replicas[0].shortcut.preconditions = None
     cluster.replicas[0].slow_path.activate()
     cluster.abandon(cluster.first, b"y", b"1", [0])
     for _ in range(3):  # the last ones take the shortcut
-        assert is_settled(cluster, Query(1, (GET,), cluster.reader.cluster_tag, settles=settles)) == settles
-    assert len(cluster.waiting(Relay, to=1)) == (0 if settles else 3)
-
-
-def test_a_client_that_counts_no_settled_replies_causes_no_work_for_them():
-    cluster = Cluster()
-    for _ in range(3):  # the last ones take the shortcut
-        assert not is_settled(cluster, Query(1, (GET,), cluster.reader.cluster_tag))
-    assert not cluster.replicas[0].expects_joining
+        assert is_settled(cluster, Query(1, (GET,), cluster.reader.cluster_tag))
+    assert not cluster.waiting(Relay, to=1)
 
 
 def test_a_query_joins_a_sync_once_its_method_has_been_quick():
-    cluster, query = Cluster(), Query(1, (GET,), settles=True)
+    cluster, query = Cluster(), Query(1, (GET,))
     leader = cluster.replicas[0]
     assert not leader.joins_sync(query)
     leader.on_message(cluster.reader.port.address, query)
     assert leader.joins_sync(query)
-    assert not leader.joins_sync(replace(query, settles=False))
 
 
 def test_a_method_is_quick_only_while_its_last_query_was():

@@ -324,7 +324,7 @@ def test_a_majority_is_needed_against_a_checkpoint() -> None:
     assert checkpoint is not None
     r0.outcomes.digests.clear()
     r0.outcomes.announce_checkpoint(checkpoint, 5)
-    reported = StateDigest(r0.group.incarnations, checkpoint.position, checkpoint.hash, 6, 1)
+    reported = msgspec.structs.replace(r0.outcomes.digests[checkpoint.position][0], digest=6, copied_from=1)
     for source, digest in ((1, reported), (2, msgspec.structs.replace(reported, hash=b"another", copied_from=2))):
         r0.on_message(source, digest)
         assert stopped(stage) == {}
@@ -435,9 +435,9 @@ def test_a_copy_regains_its_vote_when_independent_replicas_confirm_it(
     r2.outcomes.digests.clear()
     r2.transfer.set_origin(copied_from)
     r2.outcomes.announce_checkpoint(checkpoint, 5)
+    own = r2.outcomes.digests[checkpoint.position][2]
     for source in (*equal, *other):
-        digest = 5 if source in equal else 6
-        r2.on_message(source, StateDigest(r2.group.incarnations, checkpoint.position, checkpoint.hash, digest, source))
+        r2.on_message(source, msgspec.structs.replace(own, digest=5 if source in equal else 6, copied_from=source))
     assert r2.transfer.copied_from == rests_on
 
 
