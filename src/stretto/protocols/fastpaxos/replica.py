@@ -37,7 +37,7 @@ class FastPaxosReplica(PeerReplica):
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)
         events = LogEvents(committed=self.on_committed)
-        self.leader_log = self.add(
+        self.leader_log: LeaderLog = self.add(
             LeaderLog(
                 self.shared,
                 self.transfer,

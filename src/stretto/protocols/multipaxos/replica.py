@@ -44,7 +44,7 @@ class MultiPaxosReplica(PeerReplica):
         self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start, *, batched: bool = False
     ) -> None:
         super().__init__(port, config, index, machine, start)
-        self.leader_log = self.add(
+        self.leader_log: LeaderLog = self.add(
             LeaderLog(
                 self.shared,
                 self.transfer,
