@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from stretto import Cell, OperationFailed, Service, operation
+from stretto.core.cluster_version import Since
 from stretto.services.service import ServiceCodec, ServiceMachine
-from stretto.services.values.dates import DATE_SUBCLASSES_VERSION
 
 
 class Moment(datetime):
@@ -72,11 +72,11 @@ def test_argument_arrives_as_the_standard_class_in_any_cluster_version(service):
 @pytest.mark.parametrize("service", [Diary, OrderedDiary])
 @pytest.mark.parametrize(("method", "expected"), [("result", MOMENT), ("store", MOMENT), ("append", None), ("event", None)])
 def test_values_of_an_operation_are_converted_only_from_their_cluster_version_on(service, method, expected):
-    assert call(service, DATE_SUBCLASSES_VERSION, method) == expected
+    assert call(service, Since.DATE_SUBCLASSES, method) == expected
     with pytest.raises(OperationFailed, match=r"Encoding objects of type (Moment|Day) is unsupported"):
-        call(service, DATE_SUBCLASSES_VERSION - 1, method)
+        call(service, Since.DATE_SUBCLASSES - 1, method)
 
 
 def test_conversion_of_dates_admits_no_other_type():
     with pytest.raises(OperationFailed, match=r"Encoding objects of type msgspec\.Raw is unsupported"):
-        call(Diary, DATE_SUBCLASSES_VERSION - 1, "raw")
+        call(Diary, Since.DATE_SUBCLASSES - 1, "raw")

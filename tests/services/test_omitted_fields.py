@@ -10,7 +10,7 @@ import pytest
 from pydantic import BaseModel, computed_field
 
 from stretto import Cell, OperationFailed, Service, operation, query
-from stretto.core.cluster_version import OUTGOING_VERSION
+from stretto.core.cluster_version import Since
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.services.values.json import JsonType
 from stretto.services.values.omitted_fields import with_all_fields
@@ -118,14 +118,17 @@ def test_argument_has_all_fields_in_any_cluster_version(service):
 )
 @both_orders
 def test_result_has_all_fields_only_from_its_cluster_version_on(service, method, before, after):
-    assert call(service, OUTGOING_VERSION, method)[0] == after
-    assert call(service, OUTGOING_VERSION - 1, method)[0] == before
+    assert call(service, Since.COMPLETE_RESULTS, method)[0] == after
+    assert call(service, Since.COMPLETE_RESULTS - 1, method)[0] == before
 
 
 @both_orders
 def test_event_has_all_fields_only_from_its_cluster_version_on(service):
-    assert call(service, OUTGOING_VERSION, "announce")[1] == [REFUND, {"all": [{"payments": [REFUND]}, ACCOUNT]}]
-    assert call(service, OUTGOING_VERSION - 1, "announce")[1] == [{"amount": 5}, {"all": [{"payments": [{"amount": 5}]}, {"name": "Ada"}]}]
+    assert call(service, Since.COMPLETE_RESULTS, "announce")[1] == [REFUND, {"all": [{"payments": [REFUND]}, ACCOUNT]}]
+    assert call(service, Since.COMPLETE_RESULTS - 1, "announce")[1] == [
+        {"amount": 5},
+        {"all": [{"payments": [{"amount": 5}]}, {"name": "Ada"}]},
+    ]
 
 
 def test_result_of_an_indirect_subclass_keeps_its_default():
@@ -144,14 +147,14 @@ def test_result_of_an_indirect_subclass_keeps_its_default():
         def nodes(self) -> list[Base]:
             return [Base(), Leaf()]
 
-    assert [node.kind for node in call(Tree, OUTGOING_VERSION, "nodes")[0]] == ["base", "leaf"]
+    assert [node.kind for node in call(Tree, Since.COMPLETE_RESULTS, "nodes")[0]] == ["base", "leaf"]
 
 
 @pytest.mark.thorough
 @both_orders
 def test_result_that_holds_itself_fails(service):
     with pytest.raises(OperationFailed, match="RecursionError"):
-        call(service, OUTGOING_VERSION, "cycle")
+        call(service, Since.COMPLETE_RESULTS, "cycle")
 
 
 @pytest.mark.filterwarnings("error")

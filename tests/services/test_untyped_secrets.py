@@ -10,7 +10,7 @@ import pytest
 from pydantic import BaseModel, Field, SecretStr, computed_field
 
 from stretto import OperationFailed, Service, operation
-from stretto.core.cluster_version import OUTGOING_VERSION
+from stretto.core.cluster_version import Since
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.services.values.json import JsonType
 
@@ -91,7 +91,7 @@ class OrderedMail(Mail):
 pytestmark = pytest.mark.parametrize("service", [Mail, OrderedMail])
 
 
-def call(service, method, *arguments, cluster_version=OUTGOING_VERSION):
+def call(service, method, *arguments, cluster_version=Since.COMPLETE_RESULTS):
     machine, codec = ServiceMachine(service), ServiceCodec(service)
     machine.set_cluster_version(cluster_version)
     return codec.decode(method, machine.execute(codec.encode(method, arguments), 1, 0)[0])
@@ -108,7 +108,7 @@ def test_result_with_an_untyped_secret_fails_only_from_its_cluster_version_on(se
     with pytest.raises(OperationFailed, match=f"the result of {request_[0]} holds a SecretStr") as raised:
         call(service, *request_)
     assert "hunter2" not in str(raised.value)
-    assert "hunter2" in repr(call(service, *request_, cluster_version=OUTGOING_VERSION - 1))
+    assert "hunter2" in repr(call(service, *request_, cluster_version=Since.COMPLETE_RESULTS - 1))
 
 
 @pytest.mark.parametrize(("name", "body"), [("hidden", {"name": "Ada"}), ("revealed", "hunter2")])

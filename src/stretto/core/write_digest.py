@@ -1,6 +1,6 @@
 """The write digest: a checksum of a service's data that can be updated from the undo data of each call.
 
-Equal results do not show that two replicas have stored the same. So from `WRITES_VERSION` on, the outcome at a position holds two
+Equal results do not show that two replicas have stored the same. So from `Since.WRITE_DIGEST` on, the outcome at a position holds two
 checksums: one of all results up to there, and one of the data there. `stretto.services.write_digest` computes the second.
 
 A replica may have no write digest: for a built-in service, and while its stored types are not those of the configuration. Then it
@@ -13,9 +13,6 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from stretto.core.state_machine import StateMachine, Undo
-
-WRITES_VERSION = 5
-"""The first cluster version at which the outcomes of a user's service cover its data."""
 
 DIGEST_MASK = (1 << 30) - 1
 """Write digests are sums modulo 2**30."""

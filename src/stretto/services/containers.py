@@ -20,6 +20,7 @@ from operator import eq
 from operator import index as as_index
 from typing import Any, Generic, TypeAlias, TypeVar, overload
 
+from stretto.core.cluster_version import Since
 from stretto.services.failures import UPGRADE_NOTE
 from stretto.services.gated_methods import gated, has_gated_methods
 from stretto.services.interruption import keep_whole
@@ -326,7 +327,7 @@ def _gated_reverse(container: Container, kind: str, reverse: bool) -> bool:
     """`prefix` takes `reverse` from cluster version 4 on. A logged call that passed it earlier, even as False, must fail again."""
     if reverse is _MISSING:
         return False
-    if not has_gated_methods(container, since=4):
+    if not has_gated_methods(container, since=Since.REVERSE_PREFIX):
         error = TypeError(f"{kind}.prefix() got an unexpected keyword argument 'reverse'")
         error.add_note(UPGRADE_NOTE)
         raise error

@@ -7,13 +7,14 @@ from functools import cache
 from types import MethodType
 from typing import Any, TypeVar, cast
 
+from stretto.core.cluster_version import Since
 from stretto.services.failures import UPGRADE_NOTE, logger
 from stretto.services.undo_log import Container
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def has_gated_methods(container: Container, since: int = 2) -> bool:
+def has_gated_methods(container: Container, since: int = Since.CONTAINER_METHODS) -> bool:
     """Whether the container has the methods of cluster version `since`. It always does in `__init__`, which is not logged."""
     context = container._service_context()
     return context is None or not context.is_initialized or context.cluster_version >= since

@@ -21,13 +21,13 @@ from typing import Any, get_origin
 
 from msgspec import NODEFAULT, inspect
 
+from stretto.core.cluster_version import Since
 from stretto.core.state_machine import encode
 from stretto.services.containers import Cell, List, Map
 from stretto.services.deep_stack import on_own_stack
 from stretto.services.sharded_dict import PartedDict
 from stretto.services.sizes import deep_size, memory_of, sampled_values
 from stretto.services.undo_log import Container
-from stretto.services.values.addresses import SPELLING_VERSION
 from stretto.services.values.declared import ValueType, has_ipv6, records_in
 from stretto.services.values.evolution import list_converter
 from stretto.services.values.models import is_model
@@ -39,8 +39,6 @@ _SECONDS_PER_BYTE = 1e-8
 _SAMPLED_VALUES, _SAMPLED_BYTES = 64, 256 << 10
 """The estimate of memory normalizes this many values, or as many as have this size. It takes a larger one to grow, without trying."""
 
-_GENERICS_VERSION = 5
-"""The first cluster version that fills the records within a generic class for all its arguments, and not only for the last."""
 
 _DICTS: Any = dict | getattr(builtins, "frozendict", dict)
 _COLLECTIONS: Any = _DICTS | list | tuple
@@ -71,11 +69,11 @@ class Normalizer:
         self._nested: dict[type, set[str]] = {}
         for record in records:  # a generic class appears once for each list of arguments
             nested = {field.name for field in record.fields if any(map(_needs_filling, records_in(field.type)))}
-            if cluster_version >= _GENERICS_VERSION:
+            if cluster_version >= Since.GENERIC_RECORDS:
                 nested |= self._nested.get(_class_of(record), set())
             self._nested[_class_of(record)] = nested
         self._is_needed = bool(self._names) or not all(_has_exact_default(field) for record in records for field in record.fields)
-        self._is_needed |= has_values and cluster_version >= SPELLING_VERSION and has_ipv6(container.state_type())
+        self._is_needed |= has_values and cluster_version >= Since.IPV6_SPELLING and has_ipv6(container.state_type())
 
     def estimate_seconds(self) -> float:
         """Roughly how long `run` takes."""

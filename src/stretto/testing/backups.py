@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.cluster_version import FLOOR_VERSION
+from stretto.core.cluster_version import Since
 from stretto.core.config import Limits
 from stretto.core.errors import ConfigurationError
 from stretto.core.state_machine import FAILURE
@@ -46,8 +46,8 @@ def read_backup(file: str | Path, service_class: type[Service]) -> dict[str, Any
 
 class _UnrestoredMachine(ServiceMachine):
     def restored(self, time_ns: int, entropy: int = 0) -> bool:
-        """Leave the state as it was in its cluster. From `FLOOR_VERSION` on, only the replay of an earlier restore calls this."""
-        return self._context.cluster_version >= FLOOR_VERSION and super().restored(time_ns, entropy)
+        """Leave the state as it was in its cluster. From `Since.NUMBER_FLOOR` on, only the replay of an earlier restore calls this."""
+        return self._context.cluster_version >= Since.NUMBER_FLOOR and super().restored(time_ns, entropy)
 
 
 class LoadedBackup:

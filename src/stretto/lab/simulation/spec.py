@@ -9,10 +9,9 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from stretto.core.cluster_version import CLUSTER_VERSION
+from stretto.core.cluster_version import CLUSTER_VERSION, Since
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast, Order, Timeouts
 from stretto.core.errors import ConfigurationError
-from stretto.core.write_digest import WRITES_VERSION
 from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.fabric import Fabric
@@ -137,8 +136,8 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.cluster_version or (1 if CLUSTER_UPGRADE in self.faults else CLUSTER_VERSION)
 
     def edits_data(self) -> bool:
-        """Whether edits change what calls store. Below `WRITES_VERSION`, nothing is promised about that."""
-        return EDIT in self.faults and set(APART_FROM_EDIT).isdisjoint(self.faults) and self.initial_cluster_version() >= WRITES_VERSION
+        """Whether edits change what calls store. Below `Since.WRITE_DIGEST`, nothing is promised about that."""
+        return EDIT in self.faults and set(APART_FROM_EDIT).isdisjoint(self.faults) and self.initial_cluster_version() >= Since.WRITE_DIGEST
 
     def config(self) -> ClusterConfig:
         """The configuration that the nodes see."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from stretto.core.cluster_version import Since
 from stretto.replication.messages import CONFIGURATION, Configuration, Request
 
 SENTINEL_VERSION = (1 << 31) - 1
@@ -30,7 +31,9 @@ def encode_configuration(configuration: Configuration) -> bytes:
     service's version, which moves to the end.
     """
     version, *fields = stored_fields(configuration)
-    return msgspec.msgpack.encode((version, *fields[:-1]) if configuration.cluster_version == 1 else (SENTINEL_VERSION, *fields, version))
+    if configuration.cluster_version < Since.STORED_VERSION:
+        return msgspec.msgpack.encode((version, *fields[:-1]))
+    return msgspec.msgpack.encode((SENTINEL_VERSION, *fields, version))
 
 
 def configuration_in(entry: Request) -> Configuration | None:
@@ -38,7 +41,7 @@ def configuration_in(entry: Request) -> Configuration | None:
     try:
         (operation,) = entry.operations
         found = _decode(operation)
-        if found.cluster_version == 1:
+        if found.cluster_version < Since.STORED_VERSION:
             return found
         _, *fields, version = _decode_fields(operation)
         return _decode(msgspec.msgpack.encode((version, *fields)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from stretto.core.cluster_version import SCHEMA_VERSION
+from stretto.core.cluster_version import Since
 from stretto.core.node import Message
 from stretto.core.user_code import LossyEdit, UserCode
 from stretto.replication.messages import StoredChunk
@@ -33,7 +33,7 @@ class LayoutCheck:
             self.added_fields = self._code.added_fields(chunk.layout)
             self._factory_check = self._code.factory_check(chunk.layout) if self.added_fields else None
         if (self._checks or self._factory_check) and (segment := self._assembly.add(chunk.data, chunk.following)):
-            if segment.head is not None and segment.head.configuration.cluster_version < SCHEMA_VERSION:
+            if segment.head is not None and segment.head.configuration.cluster_version < Since.SCHEMA:
                 self._factory_check = None  # release 0.4 accepts such an edit
             for check in (*self._checks, self._factory_check):
                 if check is not None and segment.machine:

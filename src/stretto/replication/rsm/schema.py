@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import msgspec
 
-from stretto.core.cluster_version import FULL_SCHEMA_VERSION, SCHEMA_VERSION
+from stretto.core.cluster_version import Since
 from stretto.core.memory import UNLIMITED
 from stretto.core.state_machine import StateMachine
 from stretto.replication.messages import Configuration
@@ -31,10 +31,10 @@ _RECORD_BITS = 32
 def with_schema(configuration: Configuration, machine: StateMachine) -> Configuration:
     """The configuration, with the schema that this machine's code has at its versions."""
     schema_of = getattr(machine, "schema_checksum", None)  # each view asks, and `isinstance` with a protocol is slow
-    if schema_of is None or configuration.cluster_version < SCHEMA_VERSION:
+    if schema_of is None or configuration.cluster_version < Since.SCHEMA:
         return configuration
     schema = schema_of(configuration.version)
-    if configuration.cluster_version >= FULL_SCHEMA_VERSION and (containers_of := getattr(machine, "containers_checksum", None)):
+    if configuration.cluster_version >= Since.FULL_SCHEMA and (containers_of := getattr(machine, "containers_checksum", None)):
         schema |= (containers_of(configuration.version) >> 2 | 1) << _RECORD_BITS
     return msgspec.structs.replace(configuration, schema=schema)
 

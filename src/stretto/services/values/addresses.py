@@ -1,7 +1,7 @@
 """One spelling for IPv4-mapped IPv6 addresses, which are stored as text.
 
 Some patch releases of Python write `::ffff:a00:7`, and later ones `::ffff:10.0.0.7`. Replicas that hold the same address would then have
-other bytes, and report different data. All releases read both, so from `SPELLING_VERSION` on the second is stored.
+other bytes, and report different data. All releases read both, so from `Since.IPV6_SPELLING` on the second is stored.
 """
 
 from __future__ import annotations
@@ -10,10 +10,8 @@ import re
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 from typing import Any
 
+from stretto.core.cluster_version import Since
 from stretto.services.values.dates import hook_version
-
-SPELLING_VERSION = 6
-"""The first cluster version with one spelling. Before, it is that of the running Python."""
 
 IPV6_CLASSES = (IPv6Address, IPv6Network)
 """An interface is an address too."""
@@ -28,4 +26,4 @@ def dotted(text: str) -> str:
 
 def text_of(value: Any) -> str:
     """The text by which an instance of a text class is encoded."""
-    return dotted(str(value)) if isinstance(value, IPV6_CLASSES) and hook_version.get() >= SPELLING_VERSION else str(value)
+    return dotted(str(value)) if isinstance(value, IPV6_CLASSES) and hook_version.get() >= Since.IPV6_SPELLING else str(value)

@@ -13,10 +13,9 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-DATE_SUBCLASSES_VERSION = 5
-"""The cluster version from which a service may return, store and publish them. Older logs hold the failure of such an operation."""
+from stretto.core.cluster_version import Since
 
-hook_version = ContextVar("hook_version", default=DATE_SUBCLASSES_VERSION)
+hook_version = ContextVar("hook_version", default=Since.DATE_SUBCLASSES)
 """The cluster version whose rules the encoders' hooks follow. A service has that of its cluster; the default is for clients."""
 
 _encode_plain = msgspec.msgpack.Encoder().encode
@@ -25,7 +24,7 @@ _encode_plain = msgspec.msgpack.Encoder().encode
 def for_stored_values(cluster_version: int) -> Context:
     """A copy of the present context for encoding stored values again. Decoding may have made subclasses of their dates at any version."""
     variables = copy_context()
-    variables.run(hook_version.set, max(cluster_version, DATE_SUBCLASSES_VERSION))
+    variables.run(hook_version.set, max(cluster_version, Since.DATE_SUBCLASSES))
     return variables
 
 
@@ -37,7 +36,7 @@ def date_base(kind: Any) -> Any:
 
 def date_hook(value: Any) -> Any:
     """The `enc_hook` that converts an instance of a subclass, and refuses anything else."""
-    if (base := date_base(type(value))) is None or hook_version.get() < DATE_SUBCLASSES_VERSION:
+    if (base := date_base(type(value))) is None or hook_version.get() < Since.DATE_SUBCLASSES:
         return _encode_plain(value)  # raises msgspec's own TypeError, whose text a replayed operation may use
     day = value.year, value.month, value.day
     if base.__name__ == "date":

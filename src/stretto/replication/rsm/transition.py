@@ -1,0 +1,91 @@
+"""What a committed configuration entry changes: pure functions of the present configuration and the wanted one.
+
+One kind of entry serves upgrades of the service, edits of its stored types, rises of the cluster version, the end of a restore, and changes
+of limits and members. It takes effect in two steps, since the user's code runs in between, and an upgrade may fail:
+
+1. `rules_for` gives the rules under which `restored` and the upgrade run.
+2. `transition` gives the new configuration and the work that it needs, once their outcome is known.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from stretto.core.cluster_version import Since
+from stretto.replication.messages import Configuration
+from stretto.replication.rsm.number_floor import PENDING
+from stretto.replication.rsm.schema import needs_normalization
+
+
+class Rules(NamedTuple):
+    """The rules under which the user's code runs at a configuration entry."""
+
+    cluster_version: int
+    number_floor: int
+    ends_restore: bool
+    """Whether the entry sets the floor that a restore has left pending, so that the service's `restored` is due."""
+
+
+class Transition(NamedTuple):
+    """The configuration after an entry, and the work that it needs."""
+
+    active: Configuration
+    normalizes: bool
+    """Whether all values are encoded anew, so that replicas hold equal values in equal bytes."""
+    replaces_log: bool
+    """Whether the checkpoint here replaces the earlier log, for all replicas and on disk, since other code may not execute that alike."""
+    digests_state: bool
+    """Whether the write digest is computed from the whole state."""
+
+
+def rules_for(present: Configuration, wanted: Configuration) -> Rules:
+    """Neither the cluster version nor the floor ever falls, whatever an entry asks for."""
+    floor = max(wanted.number_floor, present.number_floor)
+    return Rules(max(wanted.cluster_version, present.cluster_version), floor, ends_restore=present.number_floor == PENDING != floor)
+
+
+def transition(present: Configuration, wanted: Configuration, version: int, *, ran_restored: bool, is_first_entry: bool) -> Transition:
+    """Decide what an entry changes. `version` is the service's version after it, which is not the wanted one if the upgrade has failed."""
+    active = _active(present, wanted, version)
+    return Transition(
+        active,
+        normalizes=_is_edit(present, active) and needs_normalization(present.schema, active.schema),
+        replaces_log=ran_restored or _tries_upgrade(present, wanted) or (_changes_execution(present, active) and not is_first_entry),
+        digests_state=ran_restored or _outdates_digest(present, active),
+    )
+
+
+def _active(present: Configuration, wanted: Configuration, version: int) -> Configuration:
+    """The wanted schema describes the wanted version, so a failed upgrade keeps the present one. A skip and members apply only once."""
+    rules = rules_for(present, wanted)
+    return msgspec.structs.replace(
+        wanted,
+        version=version,
+        schema=wanted.schema if version == wanted.version else present.schema,
+        cluster_version=rules.cluster_version,
+        number_floor=rules.number_floor,
+        skipped=None,
+        membership=None,
+    )
+
+
+def _is_edit(present: Configuration, active: Configuration) -> bool:
+    """Whether the stored types have changed within one version of the service. An upgrade converts the values itself."""
+    return active.schema != present.schema and active.version == present.version
+
+
+def _tries_upgrade(present: Configuration, wanted: Configuration) -> bool:
+    """A failed upgrade counts too: corrected code would succeed if it replayed the entry."""
+    return wanted.version > present.version
+
+
+def _changes_execution(present: Configuration, active: Configuration) -> bool:
+    """Whether the entries before this one ran with other types or rules than those after it."""
+    return _is_edit(present, active) or active.cluster_version > present.cluster_version
+
+
+def _outdates_digest(present: Configuration, active: Configuration) -> bool:
+    """The digest follows the undo data, which edits and upgrades do not have. An early cluster version has no digest to carry on."""
+    return _is_edit(present, active) or active.version != present.version or present.cluster_version < Since.WRITE_DIGEST
