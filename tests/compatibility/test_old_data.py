@@ -1,6 +1,7 @@
 """What clusters of earlier commits have on disk opens whole, and goes on. The code of those commits made the archives, by `old_data.py`."""
 
 import shutil
+import tomllib
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -34,12 +35,20 @@ def sources(folder):
     return [False, True] if (folder / "backup").exists() else [False]
 
 
+def prepare_restore(folder):
+    """Remove the data, and allow a new cluster without keys if the recorded one had none."""
+    for data in folder.glob("replica-*.data"):
+        shutil.rmtree(data)
+    file = folder / "cluster.toml"
+    if not tomllib.loads(text := file.read_text()).keys() & {"keys", "security"}:
+        file.write_text(f'security = "none"\n{text}')
+
+
 @contextmanager
 def started(folder, restore=False):
     """A client of the cluster in a folder, which starts from its data directories or, with `restore`, from its backup alone."""
     if restore:
-        for data in folder.glob("replica-*.data"):
-            shutil.rmtree(data)
+        prepare_restore(folder)
     cluster = LocalCluster(folder)
     try:
         cluster.start(restore=folder / "backup" if restore else None)
@@ -243,8 +252,7 @@ def test_a_store_over_groups_has_its_items(archive, tmp_path):
 def test_failed_call_stays_failed_in_directories_and_a_restore_warns_of_it(archive, tmp_path, capsys):
     with started(unpacked(archive, tmp_path)) as client:
         assert client.call(Payments.pay, 1, True) == 101
-    for data in tmp_path.glob("replica-*.data"):
-        shutil.rmtree(data)
+    prepare_restore(tmp_path)
     with LocalCluster(tmp_path):
         assert run(["cluster", "up", str(tmp_path), "--restore", str(tmp_path / "backup")]) == 0
     for output in (capsys.readouterr().err, (tmp_path / "replica-0.log").read_text()):

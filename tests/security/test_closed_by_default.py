@@ -1,4 +1,4 @@
-"""A new cluster has keys: `stretto cluster init` makes them and hides them from git, and `stretto begin` demands them on a network."""
+"""A new cluster has keys: `stretto cluster init` makes them and hides them from git, and `stretto begin` demands them."""
 
 import os
 import subprocess
@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from stretto.cli import cluster_secrets
 from stretto.cli.main import run
-from stretto.core.config import ClusterConfig, Member, load_config
+from stretto.core.config import load_config
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.lab.torture.namespaces import CLIENTS, host_address
-from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.security.keys import read_keyring, write_keys
 from support.bootstrap import begin
 
@@ -28,6 +27,7 @@ def in_empty_directory(tmp_path, monkeypatch):
 def test_init_makes_keys(options):
     assert run([*INIT, *options, "new"]) == 0
     assert load_config("new/cluster.toml").keys == "new/cluster.keys"
+    assert "security" not in Path("new/cluster.toml").read_text()
     read_keyring(Path("new/cluster.keys"))
 
 
@@ -64,21 +64,25 @@ def test_init_makes_no_keys_where_files_cannot_be_private(monkeypatch, capsys):
     monkeypatch.setattr(cluster_secrets, "write_keys", write_without_modes)
     assert run(INIT) == 0
     assert "no keys were made" in capsys.readouterr().err
-    assert not load_config("cluster.toml").keys
+    config = load_config("cluster.toml")
+    assert (config.keys, config.security) == ("", "none")
     assert not Path("cluster.keys").exists()
 
 
 @pytest.mark.processes
-def test_git_adds_no_key_data_or_log():
+def test_git_adds_no_key_data_backup_listing_or_log():
     Path(".gitignore").write_text("*.tmp")  # without a final newline
-    for name in ("scratch.tmp", "notes.log", "replica-plan.data"):
-        Path(name).touch()
+    own = ["notes.log", "replica-plan.data", "tests/cases.jsonl"]
+    private = ["orders.backup.gz", "saved/orders.backup", "calls.jsonl", "old/replica-0.data/1.seg", "observer.data.damaged-1/1.seg"]
+    for file in map(Path, ("scratch.tmp", *own, *private)):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
     assert run([*INIT, "--protocol", "nopaxos"]) == run(["keys", "client", "shop"]) == 0
     with LocalCluster(Path()) as cluster:
         cluster.start()
         for words in (["init"], ["add", "."], ["ls-files"]):
             added = subprocess.run(["git", *words], check=True, capture_output=True, text=True, env={"PATH": os.environ["PATH"]}).stdout
-    assert added.split() == [".gitignore", "cluster.toml", "notes.log", "replica-plan.data"]
+    assert added.split() == [".gitignore", "cluster.toml", *own]
 
 
 def test_init_leaves_the_target_of_a_linked_gitignore(capsys):
@@ -89,16 +93,17 @@ def test_init_leaves_the_target_of_a_linked_gitignore(capsys):
     assert Path("shared").read_text() == "*.tmp\n"
 
 
-def test_cluster_on_a_network_begins_without_keys_only_if_it_says_so(network, tmp_path, capsys):
-    config = ClusterConfig((Member(host_address(0), 7_000),))
-    with network.entered(CLIENTS), LocalCluster.create(tmp_path, config, network.command) as cluster:
+@pytest.mark.processes
+def test_cluster_begins_without_keys_only_if_it_says_so(tmp_path, capsys):
+    config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"), security="auto")
+    with LocalCluster.create(tmp_path, config) as cluster:
         with pytest.raises(ConfigurationError, match=r'stretto keys new.*security = "none"'):
             cluster.start()
         assert run(["begin"]) == 2
         assert "stretto keys new" in capsys.readouterr().err
 
         cluster.file.write_text(replace(config, security="none").to_toml())
-        LocalCluster(tmp_path, network.command).start()
+        LocalCluster(tmp_path).start()
         cluster.stop()
 
         cluster.file.write_text(config.to_toml())  # as an earlier release has left it

@@ -39,7 +39,7 @@ def local_config(replicas: int, *, multicast: bool = False, **changes: Any) -> C
     group = Multicast(GROUP, group_port, "127.0.0.1") if multicast else None
     members = tuple(Member("127.0.0.1", port) for port in ports)
     name = f"test-{group_port}"  # tests run side by side, and a group's port is not taken by its first user
-    changes = {"durability": "memory", **changes}
+    changes = {"durability": "memory", "security": "auto" if changes.get("keys") else "none", **changes}
     return ClusterConfig(
         members[:replicas], **{"sequencers": members[replicas:], "multicast": group, "name": name, "timeouts": PATIENT, **changes}
     )

@@ -38,7 +38,7 @@ class Machines:
         text = f'name = "{self.folder}"\nservice = "{service}"\ndurability = "{durability}"\n'
         if has_keys:
             self.run("keys", "new", "cluster.keys")
-            text += 'keys = "cluster.keys"\n'
+        text += 'keys = "cluster.keys"\n' if has_keys else 'security = "none"\n'
         text += "\n[timeouts]\nrequest_timeout_ms = 60000\n"  # on a busy machine a change may take long
         text += "".join('\n[[replicas]]\nhost = "{}"\nport = {}\n'.format(*address.split(":")) for address in self.places[:members])
         self.file.write_text(text)

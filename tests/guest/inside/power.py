@@ -101,7 +101,7 @@ def main(options):
     sh(f"ip link set lo up; mount -t {options.file_system} {DATA_DISK} {DATA}")
     if options.no_syncs:
         os.fdatasync = lambda descriptor: None
-    CONFIG.write_text(cluster_toml("stores:Journal", 3, "limits = { checkpoint_operations = 20 }"))
+    CONFIG.write_text(cluster_toml("stores:Journal", 3, 'security = "none"\nlimits = { checkpoint_operations = 20 }'))
     config = load_config(CONFIG)
     replicas = list(start_replicas(config, bootstrap=is_new))
     leader = await_leader(config)
