@@ -55,7 +55,7 @@ def increases(owner, method, measure):
 
 
 def lacks_superquorum(queries, sent, reply):
-    return not queries._completes(list(sent.answers.values()).count(reply), True)
+    return not queries._completes(list(sent.tally.answers.values()).count(reply), True)
 
 
 COMPILED_QUERY = "the compiled client completes a query"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import scenario, steady, swarm
 from stretto.lab.mutants.mutant import Mutant
 
-_CALLS = "stretto.replication.clients.query_client"
+_QUORUMS = "stretto.replication.clients.query_quorums"
 
 _READS = ("--replicas", "3", "--operations-per-run", "100", "--durability", "memory", "--set", "queries=0.5", "--set", "keys=1")
 _FAULTS = ("--faults", "loss,reordering,partition,one_way_partition,pause,slow")
@@ -69,7 +69,7 @@ MUTANTS = (
     Mutant(
         "query-settled-in-different-views",
         "The replies of a settled quorum have the same view",
-        _CALLS,
+        _QUORUMS,
         "(each.view, each.cluster_tag, each.results) == compared",
         "(each.cluster_tag, each.results) == compared[1:]",
         scenario("reads/test_settled_queries.py::test_settled_replies_must_agree"),
@@ -85,7 +85,7 @@ MUTANTS = (
     Mutant(
         "query-by-equal-results-alone",
         "Equal results at different positions complete a query only if they are settled",
-        _CALLS,
+        _QUORUMS,
         _SETTLED_QUORUM,
         "len(agree) >= majority",
         _SLOW_DISKS,
@@ -93,7 +93,7 @@ MUTANTS = (
     Mutant(
         "query-settled-by-one-follower",
         "One settled reply suffices only if it is the leader's",
-        _CALLS,
+        _QUORUMS,
         _SETTLED_QUORUM,
         "bool(settled) and len(agree) >= majority",
         _SLOW_DISKS,
@@ -101,9 +101,9 @@ MUTANTS = (
     Mutant(
         "query-answered-by-one",
         "A query completes with a quorum of equal replies, not with the first",
-        _CALLS,
-        "votes = countOf(replies.values(), reply)",
-        "votes = self._n",
+        _QUORUMS,
+        "votes = countOf(tally.answers.values(), reply)",
+        "votes = n",
         swarm("--protocol", "multipaxos", *_READS, *_FAULTS),
     ),
     Mutant(
@@ -125,23 +125,23 @@ MUTANTS = (
     Mutant(
         "query-unmatched-reply-counted",
         "A majority completes a query only with matched replies",
-        _CALLS,
-        "countOf(matched.values(), reply)",
+        _QUORUMS,
+        "countOf(tally.matched.values(), reply)",
         "votes",
         swarm("--protocol", "adaptive", *_READS, *_FAULTS),
     ),
     Mutant(
         "query-matched-by-a-minority",
         "Matched replies complete a query only if they are a majority",
-        _CALLS,
-        "majority = self._n // 2 + 1",
-        "majority = self._n // 2",
+        _QUORUMS,
+        "reply) > n // 2",
+        "reply) >= n // 2",
         scenario("adaptive/test_matched_queries.py::test_a_deposed_leader_and_its_minority_complete_no_query"),
     ),
     Mutant(
         "query-majority-of-previous-members",
         "The majority of a query is one of the present members",
-        _CALLS,
+        "stretto.replication.clients.query_client",
         "        self._n = n\n",
         "",
         scenario("adaptive/test_matched_queries.py::test_after_the_cluster_has_grown_the_previous_majority_completes_no_query"),
@@ -149,7 +149,7 @@ MUTANTS = (
     Mutant(
         "query-second-reply-counted-as-matched",
         "A replica's second reply to a query is not matched because its first one was",
-        _CALLS,
+        _QUORUMS,
         "        if reply.matched:\n",
         "        if reply.matched or source in self.matched:\n",
         scenario("adaptive/test_matched_queries.py::test_a_second_reply_is_not_matched_because_the_first_was"),
@@ -157,25 +157,25 @@ MUTANTS = (
     Mutant(
         "query-matched-without-the-leader",
         "Without the leader's reply, a query needs f+1 matched followers, and not f",
-        _CALLS,
-        "countOf(matched.values(), reply)",
-        "countOf(matched.values(), reply) + (leader not in replies)",
+        _QUORUMS,
+        "countOf(tally.matched.values(), reply)",
+        "countOf(tally.matched.values(), reply) + (leader not in tally.answers)",
         scenario("adaptive/test_matched_queries.py::test_followers_do_not_miss_a_write_that_completed_on_the_slow_path"),
     ),
     Mutant(
         "query-waits-for-the-leader",
         "A matched majority completes a query without the leader",
-        _CALLS,
-        "or countOf(matched",
-        "or has_leader and countOf(matched",
+        _QUORUMS,
+        "or countOf(tally.matched",
+        "or has_leader and countOf(tally.matched",
         scenario("adaptive/test_matched_queries.py::test_matched_followers_complete_a_query_without_the_leader"),
     ),
     Mutant(
         "query-superquorum-of-followers",
         "The superquorum of a query includes the leader",
-        _CALLS,
-        "if self._completes(votes, has_leader)",
-        "if self._completes(votes, True)",
+        _QUORUMS,
+        "return completes(votes, has_leader)",
+        "return completes(votes, True)",
         scenario("adaptive/test_matched_queries.py::test_a_superquorum_without_the_leader_completes_no_query"),
     ),
     Mutant(
@@ -197,25 +197,25 @@ MUTANTS = (
     Mutant(
         "query-matched-in-different-logs",
         "The matched replies to a query have the same log",
-        _CALLS,
-        "countOf(matched.values(), reply)",
-        "sum(other.view == reply.view for other in matched.values())",
+        _QUORUMS,
+        "countOf(tally.matched.values(), reply)",
+        "sum(other.view == reply.view for other in tally.matched.values())",
         scenario("adaptive/test_matched_queries.py::test_matched_replies_of_different_logs_complete_no_query"),
     ),
     Mutant(
         "query-matched-in-different-views",
         "The matched replies to a query have the same view",
-        _CALLS,
-        "countOf(matched.values(), reply)",
-        "sum(other.hash == reply.hash for other in matched.values())",
+        _QUORUMS,
+        "countOf(tally.matched.values(), reply)",
+        "sum(other.hash == reply.hash for other in tally.matched.values())",
         scenario("adaptive/test_matched_queries.py::test_matched_replies_of_different_views_complete_no_query"),
     ),
     Mutant(
         "query-relayed-by-the-leader-alone",
         "The leader's reply to a relayed query counts only with equal replies of f followers",
-        _CALLS,
-        "countOf(matched.values(), reply) >= majority",
-        "(leader in sent.relayed or countOf(matched.values(), reply) >= majority)",
+        _QUORUMS,
+        "countOf(tally.matched.values(), reply) > n // 2",
+        "(leader in tally.relayed or countOf(tally.matched.values(), reply) > n // 2)",
         steady("crash,loss", "queries=1", "writes_as_queries=false", protocol="adaptive", durability="disk", operations=200),
     ),
     Mutant(

@@ -4,7 +4,7 @@ An ordinary reply names the end of its replica's log. So it must wait until that
 replies differ. On a slow disk, both make a read take as long as a write.
 
 A query is *settled* if it has read nothing that its replica's uncommitted entries wrote. Its result then holds at every position from
-the committed one to the last, and depends on no record that a crash could lose. `stretto.replication.clients.query_client` has the
+the committed one to the last, and depends on no record that a crash could lose. `stretto.replication.clients.query_quorums` has the
 quorum, and docs/explanation/adaptive.md the argument.
 """
 
