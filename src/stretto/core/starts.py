@@ -34,7 +34,7 @@ def in_next_epoch(
     incarnation = carried_over(previous.remembered, epoch, membership, address)
     if not incarnation:
         return Start(membership=membership)
-    may_be_stale = is_behind or previous.standing is None
+    may_be_stale = is_behind or previous.may_be_stale
     return Start(membership=membership, incarnation=incarnation, former=previous, written=written if may_be_stale else None)
 
 

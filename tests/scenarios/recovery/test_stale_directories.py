@@ -366,7 +366,7 @@ def test_histories_are_compared_as_far_back_as_the_log_reaches(before_start, sto
     replica = copies.replicas[1]
     assert replica.state.log.start > 1
     answer(copies, 0, replica.group.incarnation, 60, replica.state.log.start - before_start, bytes(16))
-    assert (copies.stopped(), replica.group.in_service) == (stopped, not stopped)
+    assert (copies.stopped(), replica.resumption.answered) == (stopped, set() if stopped else {0})
 
 
 def test_a_position_in_the_log_is_compared_by_its_hash(monkeypatch):
@@ -376,7 +376,7 @@ def test_a_position_in_the_log_is_compared_by_its_hash(monkeypatch):
     resuming(copies, 1, 60)
     replica = copies.replicas[1]
     answer(copies, 0, replica.group.incarnation, 60, replica.state.log.last, replica.state.log.last_hash)
-    assert replica.group.in_service
+    assert replica.resumption.answered == {0}
 
 
 def test_a_directory_of_before_a_loss_of_state_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -420,7 +420,7 @@ def test_a_reply_to_a_previous_process_lets_no_directory_resume(monkeypatch: pyt
         resuming(copies, 1, 60)
         for message in late:
             copies.replicas[1].on_message(0, message)
-        assert not copies.replicas[1].group.in_service
+        assert not copies.replicas[1].resumption.answered
         stage.deliver(GetWritten, to=0)
         late = [flight.message for flight in stage.waiting(WrittenReply, to=1)]
         assert len(late) == 1
@@ -450,7 +450,7 @@ def test_a_single_replica_has_nobody_to_ask(name) -> None:
     copies.put(b"x")
 
 
-def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_that_resumes_asks_again_until_it_has_enough_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a hundred times it says that it waits. A reply from another cluster, or from none, does not count."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
@@ -463,8 +463,9 @@ def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.M
     (request,) = (cast(GetWritten, flight.message) for flight in stage.waiting(GetWritten, source=1, to=0))
     stage.lose()
     for incarnation in (new_incarnation(2, b"another life", 0), 0, r1.group.incarnation):
-        assert not r1.group.in_service
+        assert not r1.resumption.answered
         r1.on_message(0, WrittenReply(request.nonce, incarnation, 0))
+    stage.run(20 * MS)
     assert r1.group.in_service
     assert "resumption" not in stage.ports[1].timers
     assert copies.stopped() == []
@@ -489,6 +490,7 @@ def test_a_replica_that_still_asks_when_the_members_change_asks_in_the_next_epoc
     after = stage.enter(1, start)
     assert {type(flight.message) for flight in stage.in_flight} == {GetWritten}
     assert after.group.status is Status.RESUMING
+    after.on_message(2, WrittenReply(after.resumption._nonce, group.incarnations[1], 0))
     after.on_message(0, WrittenReply(after.resumption._nonce, group.incarnations[1], heard))
     assert (after.group.in_service, stage.ports[1].stopped is None) == (heard == 60, heard == 60)
 
@@ -516,9 +518,9 @@ def test_empty_replicas_admit_a_directory_only_when_others_have_had_time_to_obje
     resuming(copies, 1, 60)
     copies.stage.restart(2)
     copies.stage.run(400 * MS)
-    assert copies.replicas[1].group.status is Status.RESUMING
+    assert not copies.replicas[1].resumption.answered
     copies.stage.run(200 * MS)
-    assert copies.replicas[1].group.in_service
+    assert copies.replicas[1].resumption.answered == {2}
 
 
 def test_a_copy_from_the_middle_of_the_bootstrap_is_refused(monkeypatch):
@@ -582,4 +584,4 @@ def test_another_start_with_the_same_number_neither_makes_data_old_nor_hides_tha
     again = stage._begin_again(2, Start(records=copies.copy(2), written=100 - is_old))
     stage.deliver(GetWritten, to=0)
     stage.deliver(WrittenReply)
-    assert (copies.stopped(), again.group.in_service) == (([2], False) if is_old else ([], True))
+    assert (copies.stopped(), again.resumption.answered) == (([2], set()) if is_old else ([], {0}))

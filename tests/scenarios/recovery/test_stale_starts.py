@@ -1,5 +1,7 @@
 """A member's machine is rolled back to a snapshot from before its epoch. If it voted again, an acknowledged write would be lost."""
 
+from itertools import takewhile
+
 import pytest
 from epochs import MS, Epochs
 
@@ -7,6 +9,9 @@ from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.protocol import Start
 from stretto.core.starts import after_observing, from_disk, in_next_epoch
+from stretto.replication.group import Status
+from stretto.replication.messages import GetWritten, WrittenReply
+from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest
 from stretto.testing.stage import StagePort
 
@@ -69,6 +74,37 @@ def test_stale_data_of_the_previous_epoch_is_refused(n, is_behind):
     assert previous.group.in_service == (n == 1)
     start = in_next_epoch(previous, 0, cluster.last.membership, MEMBERS[0], written, is_behind=is_behind)
     cluster.assert_write_survives_rollback(0, snapshot, start)
+
+
+def test_a_restart_is_doubted_again_if_the_epoch_ends_before_a_view_begins():
+    """Its peers of the previous epoch have answered, but they know nothing of what it has acknowledged in the next one."""
+    cluster = Cluster(3)
+    first = cluster.last
+    snapshot = list(first.ports[0].records)
+    written = len(snapshot)
+    cluster.change_members()
+    first.ports[0].records = snapshot
+    previous = first._begin(0, from_disk(Start(), list(snapshot), written))
+    for peer in (1, 2):
+        previous.on_message(peer, WrittenReply(previous.resumption._nonce, previous.group.incarnation, 0, view=3, vouched=()))
+    assert previous.group.in_service
+    cluster.assert_write_survives_rollback(0, snapshot, in_next_epoch(previous, 0, cluster.last.membership, MEMBERS[0], written))
+
+
+def test_a_doubted_member_does_not_serve_in_the_first_view_of_an_epoch():
+    """Its snapshot is from the end of the previous epoch, and the peers have heard no later write counter."""
+    cluster = Cluster(3)
+    first = cluster.last
+    cluster.change_members()
+    stage, records = cluster.last, list(takewhile(lambda record: not isinstance(record, EpochBegan), first.ports[1].records))
+    stage.crash(1)
+    member = stage.enter(1, from_disk(Start(membership=stage.membership), records, 10_000, cluster.incarnations[MEMBERS[1]]))
+    last_view = stage.nodes[0].view
+    stage.deliver(GetWritten)
+    stage.deliver(WrittenReply)
+    assert (member.group.status, member.view, member.doubt.is_doubted) == (Status.VIEW_CHANGE, last_view + 3, True)
+    stage.run(100 * MS)
+    assert member.group.status is Status.NORMAL
 
 
 def test_snapshot_of_an_observer_that_became_a_member_is_refused():

@@ -170,7 +170,13 @@ def draw_spec(
         spec = _with_sizes(spec, Random(f"sizes/{seed}"))
     if durability == "disk" and Random(f"settled/{seed}").random() < _SHARE_OF_SETTLING:
         spec = msgspec.structs.replace(spec, thresholds=msgspec.structs.replace(spec.thresholds, slow_sync_ns=0, min_round_trip_ns=0))
-    return spec.with_settings(fixed.settings)
+    return _with_restart_wait(spec).with_settings(fixed.settings)
+
+
+def _with_restart_wait(spec: SimulationSpec) -> SimulationSpec:
+    """A copy whose restarted replicas soon trust their disks. The usual wait would outlast most runs."""
+    wait_ms = round(log_uniform(Random(f"restart_wait/{spec.seed}"), 1, 300), 3)
+    return msgspec.structs.replace(spec, timeouts=msgspec.structs.replace(spec.timeouts, restart_wait_ms=wait_ms))
 
 
 def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
@@ -460,6 +466,7 @@ def _draw_strength(random: Random) -> Strength:
 
 def _draw_timeouts(random: Random, pace: float) -> Timeouts:
     usual = msgspec.structs.asdict(Timeouts())
+    del usual["restart_wait_ms"]  # see `_with_restart_wait`
     return Timeouts(**{name: round(value * pace * log_uniform(random, 0.5, 2), 3) for name, value in usual.items()})
 
 

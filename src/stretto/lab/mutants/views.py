@@ -53,42 +53,6 @@ MUTANTS = (
         network(5),
     ),
     Mutant(
-        "merge-of-more-than-a-majority",
-        "Exactly f+1 votes are merged",
-        _VIEWS,
-        """\
-        if len(voters) >= self.group.quorums.majority and self.merging is None:
-            # One voter must have the state with which the epoch began, so those that have it are chosen first.
-            others = sorted((voter for voter in voters if voter != index), key=lambda voter: (self._lacks_state(voter), voter))
-            chosen = [index, *others[: self.group.quorums.f]]
-            if not all(map(self._lacks_state, chosen)):
-                self.merging = {voter: self.votes[voter] for voter in chosen}
-                self._merge()
-
-    def _lacks_state(self, voter: int) -> bool:
-        return self.votes[voter].committed < self.group.begins_after
-
-    def _merge(self) -> None:
-        \"""Merge exactly f+1 logs, once we have all that is committed in any of them, and start the view with the result.\"""
-        group = self.group
-        assert self.merging is not None
-        assert len(self.merging) == group.quorums.majority
-""",
-        """\
-        if len(voters) > self.group.quorums.majority and self.merging is None:
-            self.merging = {voter: self.votes[voter] for voter in voters}
-            self._merge()
-
-    def _lacks_state(self, voter: int) -> bool:
-        return self.votes[voter].committed < self.group.begins_after
-
-    def _merge(self) -> None:
-        group = self.group
-        assert self.merging is not None
-""",
-        network(5),
-    ),
-    Mutant(
         "merge-of-stale-logs",
         "Only votes of the highest last_normal_view count for speculative entries",
         _MERGING,

@@ -16,7 +16,7 @@ from stretto.replication.views.merge import commit_base, latest
 
 
 def merge(votes: Mapping[int, DoViewChange]) -> list[Request]:
-    """The entries after the commit base with which the next view starts, from exactly f+1 votes by replica index."""
+    """The entries after the commit base with which the next view starts, from the votes by replica index."""
     _, base, _ = commit_base(votes)
     merged: list[Request] = []
     for vote in latest(votes).values():

@@ -1,13 +1,17 @@
 """Resumption: a replica that restarts with its data first asks its peers whether that data is a stale copy.
 
-    r ---GetWritten---> all others ---WrittenReply(number)---> r      with f replies, none above its own: r resumes
-    each replica ---Written(number)---> all others                    from time to time
+    r ---GetWritten---> all others ---WrittenReply(number, view)---> r      with f+1 views, and no number above its own: r resumes
+    each replica ---Written(number)---> all others                          from time to time
 
 Each directory holds a write counter, which only rises, and each replica reports its counter to the
 others. A directory that was restored from an older copy has a lower counter than the peers have
 received, so it is refused before its replica takes part. The peers keep the counters only in
-memory, and lose them if all are down at once; see `stretto.replication.recovery.amnesia` for what
-is noticed then.
+memory, and lose them if all are down at once. A counter also misses the writes of the last second.
+So data that is not refused is still doubted; see `stretto.replication.recovery.doubt`.
+
+If only f peers reply, the replica waits for another. With a member that has long been down, each
+restart would then stop the cluster for that time. So the wait is short if a peer *vouches* that the
+missing members hold nothing that both it and the replica may lack; see `_vouched_for`.
 
 A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a
 replica also reports its committed position and hash, and its data must match them.
@@ -29,6 +33,7 @@ from stretto.core.node import Address
 from stretto.replication.group import Status
 from stretto.replication.messages import GetWritten, Written, WrittenReply
 from stretto.replication.part import Part, Shared, ignore_event
+from stretto.replication.recovery.doubt import Doubt
 
 INTERVAL_NS = 1_000_000_000
 """The time between two reports of the write counter, in nanoseconds."""
@@ -45,6 +50,10 @@ _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
 _GRACE_TICKS = 50
 """The number of requests after which the replies of empty replicas count, if no other cluster has replied: this may be the last copy."""
+_ABSENT_NS = 5_000_000_000
+"""A member whose reports have ended this long before another's was absent while that one served. Quiescent replicas report within 3 s."""
+_SHORT_WAIT_NS = 500_000_000
+"""The wait for members for which a peer vouches, in nanoseconds."""
 
 
 class Resumption(Part):
@@ -58,8 +67,12 @@ class Resumption(Part):
       distinguishes clusters. They do not count.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, doubt: Doubt) -> None:
         super().__init__(shared)
+        self._doubt = doubt
+        self._views: dict[Address, int] = {}  # of the members in `answered` that have named one
+        self._vouched: set[Address] = set()  # by any of them
+        self._heard_ns = dict.fromkeys(self.group.peers, self.port.now_ns)  # when each peer last reported its counter
         self.told: dict[Address, tuple[int, int]] = {}
         self.committed: dict[Address, tuple[int, bytes]] = {}
         self.found: int | None = None
@@ -95,16 +108,32 @@ class Resumption(Part):
 
     def on_written(self, source: Address, message: Written) -> None:
         """Keep the highest counter of each peer's latest incarnation."""
+        self._heard_ns[source] = self.port.now_ns
         reported = message.incarnations[source], message.number
         if reported >= self.told.get(source, (0, 0)):
             self.told[source], self.committed[source] = reported, (message.committed, message.hash)
 
     def on_get_written(self, source: Address, message: GetWritten) -> None:
-        """Send a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
+        """Send a replica the highest counter that it has reported in its incarnation, the incarnation in which we know it, and our view."""
+        group = self.group
         incarnation, number = self.told.get(source, (0, 0))
         is_its_own = number and have_one_number(incarnation, message.incarnation)
         number, (position, its_hash) = (number, self.committed[source]) if is_its_own else (0, (0, b""))
-        self.port.send(source, WrittenReply(message.nonce, self.group.incarnations[source], number, position, its_hash))
+        has_view = group.last_normal_view >= 0 or (group.epoch > 0 and group.status is Status.RESUMING)  # its first, in a later epoch
+        view, vouched = group.view if has_view else None, self._vouched_for(source)
+        self.port.send(source, WrittenReply(message.nonce, group.incarnations[source], number, position, its_hash, view, vouched))
+
+    def _vouched_for(self, asker: Address) -> tuple[int, ...]:
+        """The members for which `asker` need not wait long.
+
+        A member that fell silent long before `asker` was in none of its last quorums. If a majority has run long after `asker`, and we
+        have committed what it reported, we have all that `asker` acknowledged. Then it need wait for none.
+        """
+        group, heard_ns = self.group, self._heard_ns
+        followed_ns = [heard_ns[peer] for peer, (position, _) in self.committed.items() if position <= self.state.committed]
+        if group.is_in_view and sum(time_ns - heard_ns[asker] >= _ABSENT_NS for time_ns in followed_ns) >= group.quorums.f:
+            return tuple(group.peers)
+        return tuple(peer for peer in group.peers if heard_ns[asker] - heard_ns[peer] >= _ABSENT_NS)
 
     def on_timer(self) -> None:
         """Ask the peers that have not replied."""
@@ -114,11 +143,11 @@ class Resumption(Part):
                 self.port.send(peer, GetWritten(self._nonce, group.incarnation))
         self.port.set_timer("resumption", self._retransmit_ns)
         self._ticks += 1
-        if self._ticks % _TICKS_PER_REPORT == 0:
+        if self._ticks % _TICKS_PER_REPORT == 0 and len(self.answered) < group.quorums.f:  # from then on, `Doubt` reports
             self.port.report("waits to resume", status=group.status.value, answered=sorted(self.answered))
 
     def on_written_reply(self, source: Address, message: WrittenReply) -> None:
-        """Resume after f replies, unless one of them shows that there was more in the directory than there is now."""
+        """Count a reply, unless it shows that there was more in the directory than there is now."""
         group = self.group
         if message.nonce != self._nonce:
             return group.ignore("answer to an earlier question")
@@ -130,7 +159,7 @@ class Resumption(Part):
             heard = f"replica {source} knows the hash that it committed at position {message.committed}"
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
-            return self._count(source)  # a bootstrap that was interrupted compares the incarnations itself
+            return self._count(source, message)  # a bootstrap that was interrupted compares the incarnations itself
         if not message.incarnation and (self.unknown_senders or self._ticks < _GRACE_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_cluster([message.incarnation if member == group.index else 0 for member in range(group.n)]):
@@ -142,14 +171,38 @@ class Resumption(Part):
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation and not have_one_number(message.incarnation, group.incarnation):
             return self._refuse(f"replica {source} {_LATER_START}")
-        return self._count(source)
+        return self._count(source, message)
 
-    def _count(self, source: Address) -> None:
+    def _count(self, source: Address, message: WrittenReply) -> None:
+        """Resume with f+1 views, or once all have replied. After f replies, wait for the others only for a time."""
+        group = self.group
         self.answered.add(source)
-        if len(self.answered) >= self.group.quorums.f:
-            self.found = None
-            self.port.cancel_timer("resumption")
-            self._resume()
+        if message.view is not None:
+            self._views[source] = message.view
+        if message.vouched is None:  # as a leader, that peer would take a doubted vote for any other
+            self._vouched.update(group.peers)
+        elif message.view is not None and message.view >= group.last_normal_view:  # else it has missed a view, and maybe their return
+            self._vouched.update(message.vouched)
+        missing = set(group.peers) - self.answered
+        if len(self._views) >= group.quorums.majority:
+            self._doubt.is_doubted = True
+            self._end()
+        elif not missing:
+            self._end()
+        elif len(self.answered) >= group.quorums.f:
+            self._doubt.wait_for(missing, self._end_without_missing, _SHORT_WAIT_NS if missing <= self._vouched else None)
+
+    def _end_without_missing(self) -> None:
+        """Resume after a wait in vain. The missing members count as absent, so that a peer's restart does not wait for them again."""
+        self._heard_ns |= dict.fromkeys(set(self.group.peers) - self.answered, self.port.now_ns - _ABSENT_NS)
+        self._end()
+
+    def _end(self) -> None:
+        self.found = None
+        self.port.cancel_timer("resumption")
+        self._doubt.end_wait()
+        self._doubt.peers_view = max(self._views.values(), default=None)
+        self._resume()
 
     def _refuse(self, evidence: str) -> None:
         self.port.report("older data refused", evidence=evidence)
@@ -175,6 +228,7 @@ class Resumption(Part):
             self.found,
             sorted(self.answered),
             sorted(self.unknown_senders.items()),
+            [sorted(self._views.items()), sorted(self._vouched)],
             self._nonce,
             self._ticks >= _GRACE_TICKS,
         ]

@@ -6,6 +6,8 @@ last normal view count, and each protocol keeps the entries that may have comple
 - `merge_supported`, of Speculative Paxos: the entries that ⌈f/2⌉+1 of the logs have;
 - `merge_matched`, if every quorum includes the leader, whose log only grows: the matched entries, then those that ⌈f/2⌉+1 logs have;
 - `merge_longest`, if followers have only their leader's entries: the longest log.
+
+A merge has f+1 votes, or f+2 if one of them is doubted; see `stretto.replication.recovery.doubt`. The thresholds are the same.
 """
 
 from __future__ import annotations
@@ -40,7 +42,11 @@ def admitted_incarnations(votes: Mapping[int, DoViewChange]) -> tuple[int, ...]:
 
 
 def supported(votes: Mapping[int, DoViewChange], base: int, base_hash: bytes, needed: int) -> list[Request]:
-    """The entries after `base`, up to the last position at which at least `needed` of the logs have the same hash."""
+    """The entries after `base`, up to the last position at which at least `needed` of the logs have the same hash.
+
+    Of f+2 logs, enough may agree on a log that was given up, or on each of two entries. The entry with more support wins. With five
+    replicas, that can be a tie. Then neither has completed, unless one of the voters has forgotten it.
+    """
     logs = [dict(_hashed(vote)) for vote in votes.values()]
     kept: list[Request] = []
     running = base_hash
@@ -48,13 +54,11 @@ def supported(votes: Mapping[int, DoViewChange], base: int, base_hash: bytes, ne
         found = [log[base + len(kept) + 1] for log in logs if base + len(kept) + 1 in log]
         at_next = dict(found)
         counts = Counter(summary for summary, _ in found)
-        winners = [summary for summary, count in counts.items() if count >= needed]
+        winners = [summary for summary, count in counts.most_common() if count >= needed and chain(running, at_next[summary]) == summary]
         if not winners:
             return kept
-        assert len(winners) == 1, "two logs are supported at once: more than f+1 were merged"
-        running = chain(running, at_next[winners[0]])
-        assert running == winners[0], "a supported entry does not follow what is committed"
-        kept.append(at_next[winners[0]])
+        running = winners[0]
+        kept.append(at_next[running])
 
 
 def _hashed(vote: DoViewChange) -> Iterator[tuple[int, tuple[bytes, Request]]]:
@@ -108,7 +112,7 @@ def merge_supported(votes: Mapping[int, DoViewChange], numbers: Mapping[tuple[in
     nothing new can have completed in it, and all of them have the log with which it started; then an entry is kept if all of them have it.
     (The paper does not mention this case.)
 
-    Parameters: `votes`, exactly f+1 messages by replica index; `numbers`, the last request number of each session slot in the session
+    Parameters: `votes`, by replica index; `numbers`, the last request number of each session slot in the session
     table at the commit base; `merge_support`, ⌈f/2⌉+1.
     """
     _, base, base_hash = commit_base(votes)
@@ -135,8 +139,8 @@ def merge_matched(votes: Mapping[int, DoViewChange], numbers: Mapping[tuple[int,
 def merge_longest(votes: Mapping[int, DoViewChange]) -> list[Request]:
     """The entries after the commit base, if followers append only what their leader sends.
 
-    The logs of one view are prefixes of one log, and the longest of f+1 has every entry that a majority had. Parameter: exactly f+1 votes
-    by replica index.
+    The logs of one view are prefixes of one log, and the longest of f+1 has every entry that a majority had. Parameter: the votes, by
+    replica index.
     """
     _, base, base_hash = commit_base(votes)
     return supported(latest(votes), base, base_hash, needed=1)
