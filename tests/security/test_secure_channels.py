@@ -13,6 +13,7 @@ import pytest
 from stretto.core.framing import Framing, Refused
 from stretto.core.node import Address, Busy
 from stretto.core.roles import FIRST_READER, Role, role_of
+from stretto.security import channels, parts
 from stretto.security.channels import SecureChannels
 from stretto.security.frames import HEADER_BYTES, OVERHEAD_BYTES
 from stretto.security.keys import ClientKey, Keyring, Keys, apart, client_key, new_keyring, revoked, rotated
@@ -140,7 +141,7 @@ def test_observer_and_client_of_the_members_do_not_warn_about_each_other(wire: W
 def test_the_first_frame_arrives_after_an_introduction(wire: Wire) -> None:
     acquainted(wire)
     kinds = [sent.data[3] for sent in wire.recorded]
-    assert kinds == [TO_ONE, CHALLENGE, INTRODUCTION, TO_ONE] * 2
+    assert kinds == [TO_ONE, CHALLENGE, INTRODUCTION, TO_ONE, INTRODUCTION, TO_ONE]
     assert all(b"hello" not in sent.data and b"answer" not in sent.data for sent in wire.recorded)
 
 
@@ -586,3 +587,153 @@ def test_removed_member_does_not_displace_the_new_owner_of_its_index(wire):
     moved.channels.follow(3, 1)
     moved.say(0, b"moved")
     assert member.endpoints[1] == 301
+
+
+def test_a_new_client_is_not_sent_the_last_multicast_of_a_member(wire):
+    client, member = wire.client(), wire.member(0)
+    member.channels.seal(ALL, [b"another client's request"])
+    client.say(0, b"first")
+    assert not client.heard
+
+
+def test_a_replayed_introduction_of_a_known_client_gets_no_reply(wire):
+    member, client = acquainted(wire)
+    member.receive(client.here, next(sent.data for sent in wire.recorded if sent.data[3] == INTRODUCTION))
+    assert not wire.waiting
+
+
+def test_a_full_table_voids_no_other_handshake(wire, monkeypatch):
+    monkeypatch.setattr(channels, "_MAX_CLIENTS", 3)
+    member = wire.member(0)
+    for place in range(3):
+        wire.client(place=2_000 + place).say(0, b"early")
+    for place in range(3):
+        wire.client(place=3_000 + place)._send(0, b"together")
+    wire.run()
+    assert [frame for _, frame in member.heard].count(b"together") == member.channels.clients == 3
+
+
+def test_a_recording_does_not_bring_back_an_evicted_client(wire, monkeypatch):
+    monkeypatch.setattr(channels, "_MAX_CLIENTS", 1)
+    member, client = acquainted(wire)
+    recording = [sent for sent in wire.recorded if sent.place == client.here]
+    wire.client(place=2_000).say(0, b"other")
+    for sent in recording:
+        member.receive(sent.place, sent.data)
+    assert [frame for _, frame in member.heard] == [b"hello", b"other"]
+
+
+def test_a_silent_client_is_forgotten_and_its_next_call_works(wire):
+    member, silent = acquainted(wire)
+    active = wire.client(place=2_000)
+    for minute in range(8):
+        active.say(0, b"%d" % minute)
+        wire.now_ns += 60 * SECOND_NS
+        member.channels.forget_silent_clients()
+    assert (member.channels.clients, silent.channels.node in member.endpoints) == (1, False)
+    assert sum(sent.data[3] == CHALLENGE and sent.to == active.here for sent in wire.recorded) == 1
+    silent.say(0, b"again")
+    member.say(silent.channels.node, b"welcome")
+    assert (member.heard[-1], silent.heard[-1]) == ((1_000, b"again"), (100, b"welcome"))
+
+
+def test_a_check_for_silence_keeps_the_replay_window(wire):
+    member, client = acquainted(wire)
+    wire.now_ns += 200 * SECOND_NS
+    member.channels.forget_silent_clients()
+    member.receive(client.here, wire.frames()[1].data)
+    assert (len(member.heard), member.refused[-1]) == (1, "sealed frame that came before")
+
+
+PART_BYTES = 100
+
+
+def in_parts(sender, frame, node=0):
+    return sender.channels.seal(node, sender.channels.in_parts.split(node, [frame], PART_BYTES))
+
+
+def allows_parts(sender, node=0):
+    return sender.channels.in_parts.allowed_bytes(node, PART_BYTES) > 0
+
+
+def deliver(wire, sender, datagrams):
+    for datagram in datagrams:
+        wire.send(sender.here, 100, datagram)
+    wire.run()
+
+
+def test_parts_are_joined_once_in_any_order_and_among_junk(wire):
+    member, client = acquainted(wire)
+    frames = [wire.random.randbytes(size) for size in range(90, client.channels.in_parts.allowed_bytes(0, PART_BYTES) + 1)]
+    sealed = 2 * [part for frame in frames for part in in_parts(client, frame)]
+    assert max(map(len, sealed)) == PART_BYTES + OVERHEAD_BYTES
+    sealed += [each[:-1] + bytes([each[-1] ^ 1]) for each in sealed] + [parts.MAGIC + wire.random.randbytes(50) for _ in range(1_000)]
+    wire.random.shuffle(sealed)
+    deliver(wire, client, sealed)
+    assert sorted(frame for _, frame in member.heard[1:]) == sorted(frames)
+
+
+def test_a_frame_in_parts_cannot_name_another_sender(wire):
+    member, client = acquainted(wire)
+    deliver(wire, client, in_parts(client, Framing(bytes(8), 1, (Busy,), 100).empty_frame + bytes(200)))
+    assert (len(member.heard), member.refused[-1]) == (1, "sender does not match its key")
+
+
+def test_parts_of_two_senders_are_never_joined(wire):
+    member, client = acquainted(wire)
+    other = wire.client(place=2_000)
+    other.say(0, b"hello")
+    deliver(wire, client, in_parts(client, b"a" * 150)[:1])
+    deliver(wire, other, in_parts(other, b"b" * 150)[1:])
+    assert len(member.heard) == 2
+
+
+@pytest.mark.parametrize("rest", [b"x", bytes(13), bytes(11) + b"\2\2x", bytes(11) + b"\5\0x", bytes(11) + b"\1\0" + bytes(6_000)])
+def test_a_malformed_part_is_refused(wire, rest):
+    member, client = acquainted(wire)
+    client.say(0, parts.MAGIC + rest)
+    assert (len(member.heard), member.refused[-1]) == (1, "cannot be decoded")
+
+
+def test_only_the_latest_incomplete_frames_are_kept(wire):
+    member, client = acquainted(wire)
+    frames = [in_parts(client, bytes(150)) for _ in range(300)]
+    deliver(wire, client, [first for first, _ in frames])
+    deliver(wire, client, [second for _, second in reversed(frames)])
+    assert len(member.heard) == 1 + 256
+
+
+def test_members_get_parts_only_while_all_that_are_known_take_them(wire):
+    client = wire.client()
+    assert not allows_parts(client, ALL)
+    wire.member(0)
+    client.say(0, b"hello")
+    assert allows_parts(client, ALL)
+    client.channels.in_parts.meet(2, False)
+    assert not allows_parts(client, 0)
+    client.channels.in_parts.meet(2, True)
+    assert allows_parts(client, 1)
+
+
+@pytest.mark.parametrize(
+    ("arriving", "is_loss"), [((0, 3, 2, 1, 4, 5, 6), False), ((0, 2, 3), False), ((0, 2, 3, 4), True), ((0, 6), True)]
+)
+def test_both_ends_use_streams_after_lost_parts_but_not_after_reordered_ones(wire, arriving, is_loss):
+    member, client = acquainted(wire)
+    frames = [in_parts(client, bytes(150)) for _ in range(7)]
+    deliver(wire, client, [part for index in arriving for part in frames[index]])
+    assert allows_parts(client) == allows_parts(member, client.channels.node) == (not is_loss)
+
+
+def test_the_backoff_doubles_while_parts_are_lost_soon_after_it(wire):
+    _, client = acquainted(wire)
+    backoffs = []
+    for clean_s in (0, 1, 1, 100):
+        wire.now_ns += clean_s * SECOND_NS
+        frames = [in_parts(client, bytes(150)) for _ in range(5)]
+        deliver(wire, client, frames[0] + frames[4])
+        began_ns = wire.now_ns
+        while not allows_parts(client):
+            wire.now_ns += SECOND_NS
+        backoffs.append((wire.now_ns - began_ns) // SECOND_NS)
+    assert backoffs == [4, 8, 16, 4]

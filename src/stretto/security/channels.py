@@ -20,9 +20,11 @@ frames of an unknown process:
       |<---Challenge(cookie)------|
       |----Introduction---------->|   role, name and instance, the cookie, and the numbers that its frames have reached
       |----the last frames again->|
+      |<---Introduction-----------|   at once, to a new client, whose introduction has brought a cookie of its own
 
-The cookie is derived from the endpoint that the frame came from, so the receiver keeps no state for senders that do not reply. Frames with
-lower numbers than the introduction names are dropped, so recorded frames cannot be replayed. After that, each number counts once.
+The receiver keeps no state for senders that do not reply; see `stretto.security.cookies`. Frames with lower numbers than the introduction
+names are dropped, so recorded frames cannot be replayed. After that, each number counts once. A member forgets a client that has been
+silent for minutes, and challenges its next frame.
 
 A member also names its cluster ID and epoch. `stretto.security.member_table` decides by these whether it is accepted from its endpoint.
 
@@ -33,6 +35,7 @@ from __future__ import annotations
 
 import hmac
 import struct
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from typing import Annotated, NamedTuple, Protocol
@@ -42,6 +45,8 @@ import msgspec
 from stretto.core.framing import PROBE_MAGIC, Refused, names_another
 from stretto.core.node import Address
 from stretto.core.roles import Role, address_for
+from stretto.security import parts
+from stretto.security.cookies import COOKIE_BYTES, Cookies
 from stretto.security.frames import OVERHEAD_BYTES, TAG_BYTES, Opener, Sealer
 from stretto.security.keys import ClientKey, Keys, cluster_apart, derive
 from stretto.security.layout import (
@@ -62,15 +67,16 @@ from stretto.security.layout import (
 from stretto.security.member_table import Holder, MemberTable, Verdict
 
 INSTANCE_BYTES = 16
-_COOKIE_BYTES = 16
 _MAX_CLIENTS = 16_384
-"""Fewer than without keys: the ciphers of each client take several kilobytes, also after it has left."""
-_COOKIE_NS = 2_000_000_000
-"""The minimum time for which a cookie is valid, in nanoseconds. It is valid for at most twice as long."""
+"""Fewer than without keys: the ciphers of each client take several kilobytes."""
+_SILENCE_NS = 180_000_000_000
+"""The time between two checks whether a client has sent anything. A silent one is forgotten after at most twice as long."""
+_CHECKS_AT_ONCE = 256
+"""The most clients that one call of `forget_silent_clients` checks, so that it takes a millisecond or two."""
 _PERIOD_NS = 100_000_000
 _MAX_REPLIES = 200
 """The approximate limit on replies to unknown senders in one `_PERIOD_NS`."""
-_CHALLENGE = struct.Struct(f">Q{_COOKIE_BYTES}s")
+_CHALLENGE = struct.Struct(f">Q{COOKIE_BYTES}s")
 _NOT_KNOWN = "sealed by a process that is not known yet"
 _NOT_ITS_NAME = "sender does not match its key"
 _MEMBER = 3
@@ -109,6 +115,10 @@ class _Introduction(msgspec.Struct, frozen=True, array_like=True):
     numbers: tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)], ...]
     cluster_id: bytes = b""
     epoch: int = 0
+    challenge: Annotated[bytes, msgspec.Meta(max_length=COOKIE_BYTES)] = b""
+    """A client's own cookie for the asker, which then introduces itself at once. That saves the round trip of a second challenge."""
+    takes_parts: bool = False
+    """See `stretto.security.parts`."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -135,9 +145,13 @@ class _RateLimiter:
 
 
 class _Peer:
-    """A process that has introduced itself. `openers`: by way, made when they are first needed, from `secret` and `numbers`."""
+    """A process that has introduced itself.
 
-    __slots__ = ("instance", "name", "node", "numbers", "openers", "place", "secret")
+    `made`: its openers by way, made when they are first needed, from `secret` and `numbers`. `openers`: those that the fast path may use.
+    A check for silence empties that list, so the next frame takes the slow path, which sets `is_heard`.
+    """
+
+    __slots__ = ("check_ns", "instance", "is_heard", "made", "name", "node", "numbers", "openers", "place", "secret")
 
     def __init__(self, node: Address, endpoint: int, secret: bytes, instance: bytes, numbers: Sequence[int]) -> None:
         self.node = node
@@ -146,11 +160,14 @@ class _Peer:
         self.secret = secret
         self.instance = instance
         self.numbers = numbers
-        self.openers: list[Opener | None] = [None] * WAYS
+        self.made: list[Opener | None] = [None] * WAYS
+        self.openers = self.made.copy()
+        self.is_heard = False
+        self.check_ns = 0  # for a client, when its silence is checked next
 
     def retire(self) -> None:
         """Stop accepting frames from this process, also through openers that were handed out."""
-        for opener in self.openers:
+        for opener in self.made:
             if opener is not None:
                 opener.retire()
 
@@ -204,10 +221,11 @@ class SecureChannels:
         self._secret = secret
         self.node = _client_address(self._role, self._name, self.instance) if member is None else member
         self._id = _process_id(self._role, self._name, self.instance, keys.generation)
-        self._cookie_key = random_bytes(INSTANCE_BYTES)
+        self._cookies = Cookies(random_bytes, now_ns)
+        self.in_parts = parts.Parts(members, now_ns, self._report_loss)
         self._to_unknown_senders, self._to_members, self._about_us = _RateLimiter(), _RateLimiter(), _RateLimiter()
         self._peers: dict[bytes, _Peer] = {}  # by the process id in frames
-        self._clients: dict[Address, _Client] = {}
+        self._clients: OrderedDict[Address, _Client] = OrderedDict()  # in the order of their next checks for silence
         self._member_ids: dict[Address, bytes] = {}
         self._succeeded: set[Address] = set()  # members whose process has not been replaced since the last change of members
         self._sealers: tuple[dict[Address, Sealer], ...] = tuple({} for _ in range(WAYS))
@@ -221,6 +239,7 @@ class SecureChannels:
         """Switch to a new epoch with this number of `members`. Each index may now belong to another process."""
         self._members = members
         self._succeeded = set(range(members))
+        self.in_parts.follow(members)
         self.places.follow(epoch)
 
     def set_cluster_id(self, cluster_id: bytes) -> None:
@@ -245,6 +264,22 @@ class SecureChannels:
         for peer in self._peers.values():
             peer.retire()
 
+    def forget_silent_clients(self) -> None:
+        """Forget some of the clients that have sent nothing for minutes. The host calls this at least once a second."""
+        now_ns = self._now_ns()
+        for _ in range(min(len(self._clients), _CHECKS_AT_ONCE)):
+            peer = self._peers[next(iter(self._clients.values())).process]
+            if now_ns < peer.check_ns:
+                return
+            if peer.is_heard:
+                self._watch(peer)
+            else:
+                self._forget(peer.node)
+
+    def _watch(self, client: _Peer) -> None:
+        client.check_ns, client.is_heard, client.openers = self._now_ns() + _SILENCE_NS, False, [None] * WAYS
+        self._clients.move_to_end(client.node)
+
     # Encryption
 
     def begin_burst(self) -> None:
@@ -258,6 +293,11 @@ class SecureChannels:
             self._recent.append((node, frames))
         sealer = self._sealers[way].get(node) or self._sealer_for(node, way)
         return [] if sealer is None else [sealer.seal(frame) for frame in frames]
+
+    def _report_loss(self, node: Address) -> None:
+        if (endpoint := self._owner.endpoints.get(node)) is not None:
+            for sealed in self.seal(node, [parts.LOSS_NOTICE], again=False):
+                self._owner.send_control(endpoint, sealed)
 
     def _sealer_for(self, node: Address, way: int) -> Sealer | None:
         """The sealer for a node, or for ALL; None for a client that has not introduced itself."""
@@ -280,8 +320,8 @@ class SecureChannels:
     def open(self, datagrams: Iterable[tuple[int, bytes]], refuse: Callable[[str], None]) -> list[tuple[int, bytes]]:
         """Open datagrams, each with the endpoint that it came from. Returns the frames for the node, with their senders' endpoints.
 
-        That endpoint is the sender's known one, not the datagram's source. `refuse(reason)` is called for all other datagrams, except the
-        messages of the handshake.
+        That endpoint is the sender's known one, not the datagram's source. `refuse(reason)` is called for all other datagrams, except parts
+        and the messages of the handshake.
         """
         peers, opened = self._peers, []
         for endpoint, sealed in datagrams:
@@ -291,15 +331,20 @@ class SecureChannels:
                     self._on_other_datagram(endpoint, sealed)
                     continue
                 opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
-                frame = opener.open(sealed)
-                source = self.source_of(peer, frame)
+                whole = self.accept(peer, opener.open(sealed))
             except Refused as refused:
                 refuse(refused.reason)
                 continue
             if endpoint != peer.place:
                 self._challenge(endpoint, sealed[8:START_BYTES])
-            opened.append((source, frame))
+            if whole is not None:
+                opened.append(whole)
         return opened
+
+    def accept(self, peer: _Peer, opened: bytes) -> tuple[int, bytes] | None:
+        """The sender's endpoint and the frame of an opened datagram; None for a part that completes no frame. Raises Refused."""
+        frame = self.in_parts.join(peer.node, peer.instance, opened) if opened.startswith(parts.MAGIC) else opened
+        return None if frame is None else (self._source_of(peer, frame), frame)
 
     def open_from_stream(self, sealed: bytes) -> tuple[int, bytes]:
         """Open one frame that came over a stream, whose source port proves nothing. Returns as `open` does; raises Refused."""
@@ -308,14 +353,14 @@ class SecureChannels:
             raise Refused(_NOT_KNOWN)
         opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
         frame = opener.open(sealed)
-        return self.source_of(peer, frame), frame
+        return self._source_of(peer, frame), frame
 
     def claimed_sender(self, sealed: bytes) -> Address | None:
         """The node that the start of a sealed frame names, if it is known. Nothing is authenticated."""
         peer = self._peers.get(sealed[8:START_BYTES])
         return None if peer is None else peer.node
 
-    def source_of(self, peer: _Peer, frame: bytes) -> int:
+    def _source_of(self, peer: _Peer, frame: bytes) -> int:
         """The endpoint of the process whose key has opened this frame. Raises Refused if the frame names another sender."""
         if names_another(frame, peer.name):
             raise Refused(_NOT_ITS_NAME)
@@ -323,7 +368,9 @@ class SecureChannels:
 
     def _opener(self, peer: _Peer, way: int) -> Opener:
         receiver = ALL if way == TO_ALL else self.node if self._role == _MEMBER else self.instance
-        opener = peer.openers[way] = Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
+        opener = peer.made[way] or Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
+        peer.made[way] = peer.openers[way] = opener
+        peer.is_heard = True
         return opener
 
     def _on_other_datagram(self, endpoint: int, data: bytes) -> None:
@@ -358,16 +405,7 @@ class SecureChannels:
         """Ask the node at this endpoint to prove that it is this process. The challenge is shorter than any sealed frame."""
         if self._may_reply(endpoint):
             start = start_of(CHALLENGE, self._keys.cluster, process)
-            cookie = self._cookie(endpoint, self._slot)
-            self._owner.send_control(endpoint, start + _CHALLENGE.pack(self.node, cookie))
-
-    @property
-    def _slot(self) -> int:
-        """The present period of cookies, counted from 1."""
-        return self._now_ns() // _COOKIE_NS + 1
-
-    def _cookie(self, endpoint: int, slot: int) -> bytes:
-        return blake2b(b"%x %x" % (endpoint, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
+            self._owner.send_control(endpoint, start + _CHALLENGE.pack(self.node, self._cookies.make(endpoint, process)))
 
     def _may_reply(self, endpoint: int) -> bool:
         """Whether to reply to an unknown sender. Members' endpoints have their own budget, so a flood cannot block their handshakes."""
@@ -375,23 +413,26 @@ class SecureChannels:
         return (self._to_members if is_members else self._to_unknown_senders).allows(self._now_ns())
 
     def _on_challenge(self, endpoint: int, data: bytes) -> None:
-        """Introduce this process to the challenger, and resend the frames that it has dropped."""
         if len(data) != START_BYTES + _CHALLENGE.size or data[8:START_BYTES] != self._id or not self._about_us.allows(self._now_ns()):
             return
-        asker, cookie = _CHALLENGE.unpack_from(data, START_BYTES)
+        self._introduce(endpoint, *_CHALLENGE.unpack_from(data, START_BYTES))
+
+    def _introduce(self, endpoint: int, asker: Address, cookie: bytes) -> None:
+        """Introduce this process, and resend the frames that the asker has dropped. A multicast may be another client's request."""
         to_one, to_all, by_stream = self._sealer_for(asker, TO_ONE), self._sealers[TO_ONE][ALL], self._sealer_for(asker, BY_STREAM)
         if to_one is None or by_stream is None:
             return  # a client that has not introduced itself either
         secret = self._clients[asker].secret if asker in self._clients else self._secret
         numbers = to_one.skip(), to_all.skip(), by_stream.skip()
         who = self._keys.generation, self._role, self._name, self.instance
-        body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_cluster_id, self.places.epoch))
+        challenge = b"" if self._role == _MEMBER else self._cookies.make(endpoint, b"")
+        body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_cluster_id, self.places.epoch, challenge, True))
         start = start_of(INTRODUCTION, self._keys.cluster, self._id)
         self._owner.send_control(endpoint, start + _proof(secret, start, body) + body)
         if asker not in self._repeated and self._owner.endpoints.get(asker) == endpoint:  # resend only to the proven endpoint
             self._repeated.add(asker)
             for node, frames in self._recent:
-                for frame in frames if node in (asker, ALL) else ():
+                for frame in frames if node == asker or (node == ALL and asker < self._members) else ():
                     self._owner.send_control(endpoint, to_one.seal(frame))
 
     def _on_introduction(self, endpoint: int, data: bytes) -> None:
@@ -401,22 +442,24 @@ class SecureChannels:
             intro = _decode_introduction(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return
-        cookies = (self._cookie(endpoint, self._slot), self._cookie(endpoint, self._slot - 1))
-        if intro.asker != self.node or len(intro.numbers) != WAYS or intro.cookie not in cookies:
+        process = data[8:START_BYTES]
+        if intro.asker != self.node or len(intro.numbers) != WAYS or not self._cookies.is_valid(intro.cookie, endpoint, process):
             return
         secret, why = self._secret_of(intro)
         if secret is None or not hmac.compare_digest(proof, _proof(secret, start, body)):
-            self._refuse(endpoint, why, data[8:START_BYTES])
+            self._refuse(endpoint, why, process)
             if intro.role == _MEMBER and secret is None:
                 self.places.on_unknown_sender(endpoint)
             return
-        process = data[8:START_BYTES]
         if process != _process_id(intro.role, intro.name, intro.instance, intro.generation):
             return
         if intro.role != _MEMBER or self._accepts_member(
             int(intro.name), Holder(process, endpoint, intro.cluster_id, self._now_ns(), intro.epoch)
         ):
+            is_new = process not in self._peers
             self._meet(process, intro, endpoint, secret)
+            if is_new and intro.challenge and intro.role != _MEMBER:
+                self._introduce(endpoint, self._peers[process].node, intro.challenge)
 
     def _accepts_member(self, member: Address, new: Holder) -> bool:
         """Whether this process is accepted as the member. If another process holds the role, check whether that one is alive."""
@@ -435,10 +478,7 @@ class SecureChannels:
     def _drop_unknown_senders(self) -> None:
         """Drop processes that turned out to have another cluster ID. Their members are expected at the listed endpoints again."""
         for member in self.places.drop_unknown_senders():
-            previous = self._peers.pop(self._member_ids.pop(member, b""), None)
-            if previous is not None:
-                previous.retire()
-                self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
+            self._drop(self._member_ids.pop(member, b""))
             if (listed := self.places.listed(member)) is not None:
                 self._owner.place(member, listed)
 
@@ -463,39 +503,50 @@ class SecureChannels:
         if peer is not None:
             peer.place = endpoint  # it has moved; its numbers go on
         else:
+            peer = _Peer(node, endpoint, secret, intro.instance, intro.numbers)
             if is_member:
                 self._replace_member(node, process, endpoint)
             else:
-                self._evict(node)
+                self._make_room_for(node)
                 self._clients[node] = _Client(process, secret, intro.instance)
+                self._watch(peer)
                 if intro.role != Role.READER:
                     self._on_writer(node, intro.name, endpoint)
-            self._peers[process] = _Peer(node, endpoint, secret, intro.instance, intro.numbers)
+            self._peers[process] = peer
+            self.in_parts.meet(node, intro.takes_parts)
         self._owner.place(node, endpoint)
 
     def _replace_member(self, node: Address, process: bytes, endpoint: int) -> None:
         """Record that a member runs in another process now, and stop accepting the previous process."""
-        previous = self._peers.pop(self._member_ids.get(node, b""), None)
+        previous = self._drop(self._member_ids.get(node, b""))
         self._member_ids[node] = process
-        if previous is not None:
-            previous.retire()
-            self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
         is_expected = node in self._succeeded
         self._succeeded.discard(node)
         if previous is not None and previous.place != endpoint and not is_expected:
             self._owner.warn_of(previous.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
 
-    def _evict(self, node: Address) -> None:
-        """Forget this client's previous process; or the oldest client, if there are too many. A forgotten client is challenged again."""
-        if node not in self._clients:
-            if len(self._clients) < _MAX_CLIENTS:
-                return
-            node = next(iter(self._clients))
-        del self._peers[self._clients.pop(node).process]
-        self._owner.endpoints.pop(node, None)
-        self._cookie_key = self._random_bytes(INSTANCE_BYTES)  # or a recorded introduction would bring it back
+    def _make_room_for(self, client: Address) -> None:
+        """Forget this client's previous process; or, if there are too many, the client whose check for silence is next."""
+        if client in self._clients:
+            self._forget(client)
+        elif len(self._clients) >= _MAX_CLIENTS:
+            self._forget(next(iter(self._clients)))
+
+    def _forget(self, client: Address) -> None:
+        """Drop all state of a client. Its next frame is challenged."""
+        self._drop(self._clients.pop(client).process)
+        self._owner.endpoints.pop(client, None)
+        self.in_parts.forget(client)
         for sealers in self._sealers:
-            sealers.pop(node, None)
+            sealers.pop(client, None)
+
+    def _drop(self, process: bytes) -> _Peer | None:
+        """Accept no more frames from a process until it answers a new challenge. Returns it, if it was known."""
+        peer = self._peers.pop(process, None)
+        if peer is not None:
+            peer.retire()
+            self._cookies.revoke(process)
+        return peer
 
     def _refuse(self, endpoint: int, why: Why, process: bytes = bytes(8)) -> None:
         """Log why a node is rejected, and send it a refusal."""

@@ -1,6 +1,9 @@
 """Encrypted frames in a simulated cluster, through the same secure channels as on real sockets.
 
 A machine's address stands for its endpoint. Each incarnation of a machine is a process of its own, with its own keys.
+
+Frames are split at a far smaller size than on a real network, so that the faults of every run meet parts. A frame that does not travel in
+parts stays whole, as on a stream.
 """
 
 from __future__ import annotations
@@ -18,6 +21,10 @@ from stretto.security.layout import ALL
 
 if TYPE_CHECKING:
     from stretto.lab.simulation.world import Machine, World
+
+_DATAGRAM_BYTES = 100
+_FIRST_BACKOFF_NS = 5_000_000
+"""With the real backoff after lost parts, a run would send no further ones."""
 
 
 class EncryptedDelivery:
@@ -37,10 +44,12 @@ class EncryptedDelivery:
 
     def transmit(self, source: Address, destination: Address, encoded: bytes, leaves_ns: int) -> None:
         """Send an encoded datagram from machine to machine, or to GROUP."""
-        process = self.process_of(source)
+        channels, frames = self.process_of(source).channels, [encoded]
         node = ALL if destination == GROUP else self.process_of(destination).channels.node
-        process.channels.begin_burst()
-        for sealed in process.channels.seal(node, [encoded]):
+        if len(encoded) <= channels.in_parts.allowed_bytes(node, _DATAGRAM_BYTES):
+            frames = channels.in_parts.split(node, frames, _DATAGRAM_BYTES)
+        channels.begin_burst()
+        for sealed in channels.seal(node, frames):
             self.carry(source, destination, sealed, leaves_ns)
 
     def carry(self, origin: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
@@ -90,6 +99,7 @@ class _Process:
         self._address = machine.address
         member = machine.address if machine.address < members else None
         self.channels = SecureChannels(keys, member, members, self, random.randbytes, post.now_ns)
+        self.channels.in_parts.first_backoff_ns = _FIRST_BACKOFF_NS
 
     def send_control(self, endpoint: int, frame: bytes) -> None:
         self._post.carry(self._address, endpoint, frame, self._post.now_ns())

@@ -7,6 +7,7 @@
   stays its name, and the members learn its new endpoint.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
+- A client with a key has left. Its ciphers are freed.
 - The members have changed, so the previous ones no longer reply; or a new cluster was bootstrapped at their addresses.
 
 The monitor has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an
@@ -145,6 +146,8 @@ class NetworkMonitor:
             self._lookups = names.completed_lookups
             self._note_moves()
         self._adopt_endpoints()
+        if transport.encryption is not None:
+            transport.encryption.channels.forget_silent_clients()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
             self._looked_up_ns = now_ns
             self._peers.warn_of_unknown_senders()

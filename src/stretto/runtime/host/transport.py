@@ -150,13 +150,19 @@ class Transport:
 
     @property
     def largest_datagram(self) -> int:
-        """The largest datagram that is sent, in bytes, before encryption. Larger messages go over streams."""
+        """The largest datagram that is sent, in bytes, before encryption. Larger messages go in parts, or over streams."""
         return self.framing.max_datagram_bytes
 
     @largest_datagram.setter
     def largest_datagram(self, size: int) -> None:
         self.framing.max_datagram_bytes = size
         self._limit_segments()
+
+    def bytes_in_parts(self, node: Address) -> int:
+        """How much one burst may send to a node, or to ALL, in parts; see `stretto.security.parts`."""
+        if self.encryption is None or (self._limits and self.peers.endpoints.get(node) in self._limits):
+            return 0
+        return self.encryption.channels.in_parts.allowed_bytes(node, self.framing.max_datagram_bytes)
 
     def _limit_segments(self) -> None:
         size = self.largest_datagram
@@ -268,10 +274,16 @@ class Transport:
             return self.refuse(refused.reason)
         if self.peers.accepts_client(sender):
             if may_identify:
-                self.streams.identify(connection, sender)
+                self._identify(connection, sender)
         elif self.peers.endpoints.get(sender, 0) >> 16 != host:
             return self.refuse_unknown_sender(sender, host << 16)
         return self.on_streamed(sender, messages)
+
+    def _identify(self, connection: Connection, client: Address) -> None:
+        """The frames that wait for the client are sealed again: after a later introduction, it would take them for replays."""
+        waiting = () if self.encryption is None else self.streams.withdraw(client)
+        self.streams.identify(connection, client)
+        self.stream(waiting, [client])
 
     def is_from_member(self, header: bytes) -> bool:
         sender = claimed_sender(header) if self.encryption is None else self.encryption.channels.claimed_sender(header)

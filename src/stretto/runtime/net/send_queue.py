@@ -92,6 +92,13 @@ class SendQueue:
         self._acknowledged = self._end = self._written
         self._transport = None
 
+    def withdraw(self) -> list[Message]:
+        """Empty a queue that has had no transport, and return its messages. Frames without a message are dropped."""
+        messages = [message for message, _ in self._in_flight if not isinstance(message, bytes)]
+        self.clear()
+        self._counters["dropped"] -= len(messages)
+        return messages
+
     def _write(self) -> None:
         transport, unwritten = self._transport, self._unwritten
         if transport is None:

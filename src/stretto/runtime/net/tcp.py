@@ -235,6 +235,11 @@ class Streams:
             self.peers[destination] = _Client(self, destination) if is_client(destination) else _Member(self, destination)
         return self.peers[destination]
 
+    def withdraw(self, client: Address) -> list[Message]:
+        """Take back the messages that wait for this client to connect."""
+        peer = self.peers.get(client)
+        return [] if peer is None or peer.connection is not None else peer.queue.withdraw()
+
     def identify(self, connection: Connection, client: Address) -> None:
         """Send this client's frames over a connection that it has opened, in place of any earlier one. Only the first call counts."""
         if connection.peer is None:
