@@ -64,7 +64,7 @@ PATHS = {
     "a log is trimmed": increases(ReplicatedState, "trim_log", lambda state: max(state.log.start, state.checkpoints.droppable)),
     "a start reads its records lazily": calls(Store, "_read", lambda self, name, *_: name.startswith("checkpoint")),
     "a large result is fetched": calls(ResultFetcher, "fetch"),
-    COMPILED_QUERY: calls(client.AdaptiveClient, "_close_shortcut", lambda node: node._lone and node._lone.queries),
+    COMPILED_QUERY: calls(client.AdaptiveClient, "_close_shortcut", lambda node: node.lone and node.lone.queries),
     "a state is freed before another is loaded": calls(DeferredArrival, "load"),
     "a checkpoint is streamed": calls(RecordStream, "write"),
     "the cluster version rises": increases(

@@ -35,6 +35,8 @@ class ReplaceableClient(Protocol):
     cluster_tag: int
     """The cluster tag; 0 if unknown."""
     followed: Any
+    lone: Any
+    """The shortcut for one call at a time; None unless it is open. Any timer closes it, but none is needed before a retransmission."""
 
     @property
     def is_idle(self) -> bool:
