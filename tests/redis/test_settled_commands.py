@@ -26,13 +26,19 @@ def test_random_commands_are_settled_only_if_they_hold_at_every_position(rounds)
     random, log, settled = Random(SEED), Uncommitted(RedisStore, step_ns=100 * MS), 0
     anything, reading = Drawing(random), Drawing(random)
     reading.entries = [entry for entry in reading.entries if entry.name in READING]
+
+    def any_write():
+        return ([(0, 2, [anything.command() for _ in range(random.randint(1, 3))]) for _ in range(random.randint(1, 2))],)
+
     for _ in range(rounds):
         for _ in range(random.randint(1, 4)):
-            log.write("run", [(0, 2, [anything.command() for _ in range(random.randint(1, 3))]) for _ in range(random.randint(1, 2))])
-        log.commit(random.randrange(len(log.tail)))
+            log.write_batch("run", [any_write() for _ in range(random.choice((1, 1, 2)))])
+        log.commit(random.randrange(log.uncommitted))
         keys = sorted(log.machine.service.keys.databases[0].keys.items)
         reads = [*(reading.command() for _ in range(20)), *([name, key] for key in keys for name in (b"DUMP", b"PEXPIRETIME"))]
-        settled += sum(log.are_settled("read", [([(0, 2, [command])],) for command in reads])[:20])
+        calls = [([(0, 2, [command])],) for command in reads]
+        settled += sum(log.are_settled("read", calls)[:20])
+        log.are_settled("read", random.sample(calls, len(calls)), batch_size=2)
     assert settled > 5 * rounds
 
 
@@ -102,9 +108,10 @@ def test_a_write_stays_known_if_a_checkpoint_is_loaded_and_the_write_is_executed
         chunk, place = past.read(place, 1 << 20)
         chunks += [chunk] if chunk else []
     log.write("run", batch("SET a 1"))
+    assert not log.is_settled("read", batch("GET a"))
     refill = machine.refill()
     for chunk in chunks:
         refill.add(chunk)
     refill.finish()
-    machine.execute(log.tail[0][0], 1, 0)
-    assert not log.writes.run(log.committed, machine.query, log.codec.encode("read", (batch("GET a"),)))[1]
+    machine.execute(log.codec.encode("run", (batch("SET a 1"),)), 1, 0)
+    assert not log.settling.run(machine.query, log.codec.encode("read", (batch("GET a"),)))[1]

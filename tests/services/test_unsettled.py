@@ -78,17 +78,24 @@ READS = [
 ]
 
 
+def with_arguments(random, lines):
+    return [(line, random.randrange(6), random.randrange(3)) for line in lines]
+
+
 @pytest.mark.parametrize("rounds", [10, pytest.param(400, marks=pytest.mark.thorough)])
-def test_random_reads_of_every_container_are_settled_only_if_they_hold_at_every_position(rounds):
+def test_random_reads_of_every_container_are_settled_only_if_they_hold_at_every_position(rounds, monkeypatch):
     print(f"STRETTO_SEED={SEED}")
+    monkeypatch.setattr(unsettled, "_MIN_PRUNED_KEYS", 0)
+    monkeypatch.setattr("stretto.services.service._WEIGHED", 2)  # so that a small batch has several undo records
     random, log, settled = Random(SEED), Uncommitted(Everything), Counter()
     log.write("write", "s.parted._items = PartedDict({})")
     log.commit()
     for _ in range(rounds):
         for _ in range(random.randint(1, 4)):
-            log.write("write", random.choice(WRITES), random.randrange(6), random.randrange(3))
-        log.commit(random.randrange(len(log.tail)))
-        verdicts = log.are_settled("read", [(line, random.randrange(6), random.randrange(3)) for line in READS])
+            log.write_batch("write", with_arguments(random, random.choices(WRITES, k=random.choice((1, 1, 3)))))
+        log.commit(random.randrange(log.uncommitted))
+        log.are_settled("read", with_arguments(random, random.sample(READS, 12)), batch_size=3)
+        verdicts = log.are_settled("read", with_arguments(random, READS))
         settled.update(line for line, is_settled in zip(READS, verdicts, strict=True) if is_settled)
     assert settled.total() > rounds * len(READS) / 2
 
@@ -124,6 +131,23 @@ def test_only_what_a_query_reads_decides(write, read, is_settled):
     assert log.is_settled("read", read)
 
 
+def test_every_write_of_a_batch_counts():
+    """Small writes share an undo record, and these are too large for that."""
+    log = Uncommitted(Everything)
+    log.write_batch("write", [(f"for key in range({first}, {first + 20}): s.plain[key] = 1",) for first in (0, 20)])
+    assert log.are_settled("read", [("s.plain.get(k)", key) for key in (0, 20, 40)]) == [False, False, True]
+
+
+def test_pruning_of_committed_keys_keeps_those_of_the_first_uncommitted_entry():
+    log = Uncommitted(Everything)
+    log.write("write", "for key in range(100): s.plain[key] = 1")
+    log.write("write", "s.plain[100] = 1")
+    reads = [("s.plain.get(0)",), ("s.plain.get(100)",)]
+    assert log.are_settled("read", reads) == [False, False]
+    log.commit(1)
+    assert log.are_settled("read", reads) == [True, False]
+
+
 def test_a_query_with_very_many_lookups_runs_on_without_traps(monkeypatch):
     monkeypatch.setattr(unsettled, "_MAX_CHECKS", 10)
     log = Uncommitted(Everything)
@@ -135,7 +159,7 @@ def test_no_trap_outlasts_a_query_that_raises():
     log = Uncommitted(Everything)
     log.write("write", "s.plain[1] = 1")
     with pytest.raises(ZeroDivisionError):
-        log.writes.run(log.committed, lambda zero: 1 / zero, 0)
+        log.settling.run(lambda zero: 1 / zero, 0)
     assert type(log.machine.service.plain) is stretto.Map
 
 
@@ -150,3 +174,13 @@ def test_a_record_is_unsettled_only_while_the_entry_that_passes_its_end_is_uncom
         log.write("delete_record", "other")
         verdicts.append(log.is_settled("read_record", "short"))
     assert verdicts == [True, False, True]
+
+
+@pytest.mark.parametrize("keys", [("short", "long"), ("long", "short")])
+def test_a_record_that_expires_at_an_uncommitted_entry_unsettles_its_whole_batch(keys):
+    log = Uncommitted(Records, step_ns=10 * MS)
+    log.write_batch("write_record", [("short", b"", None, 5), ("long", b"", None, 1_000)])
+    log.commit()
+    log.write("delete_record", "other")
+    assert log.is_settled("read_record", "long")
+    assert log.are_settled("read_record", [(key,) for key in keys], batch_size=2) == [False, False]

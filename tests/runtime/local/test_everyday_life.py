@@ -1,6 +1,7 @@
 """A local cluster beside another container, with replicas that exit, and with replicas that cannot move to disk."""
 
 import os
+import signal
 import subprocess
 import sys
 
@@ -10,6 +11,7 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.runtime.local.cluster import ClusterFailure, LocalCluster, loopback_config
+from stretto.runtime.local.move_to_disk import unmoved
 from stretto.runtime.system.pid_file import PidFile
 
 pytestmark = [pytest.mark.processes, pytest.mark.thorough]
@@ -94,6 +96,18 @@ def test_up_moves_to_disk_after_it_has_started_a_dead_replica(tmp_path, capsys):
         assert run(["cluster", "up", str(tmp_path)]) == 0
         with stretto.connect(cluster.file) as client:
             assert client.call(KeyValueStore.get, b"key") == b"value"
+
+
+def test_a_replica_in_memory_that_does_not_reply_has_not_moved_to_disk(tmp_path):
+    """Otherwise `cluster down` would stop it, and erase the data."""
+    with created(tmp_path, 1, "memory") as cluster:
+        cluster.start()
+        cluster.file.write_text(cluster.file.read_text().replace('"memory"', '"disk"'))
+        cluster.pid_files[0].signal(signal.SIGSTOP)
+        try:
+            assert unmoved(LocalCluster(tmp_path)) == [0]
+        finally:
+            cluster.pid_files[0].signal(signal.SIGCONT)
 
 
 def test_the_script_and_python_m_import_the_same_copy_of_a_service(tmp_path):

@@ -107,6 +107,17 @@ def test_settled_replies_must_agree(change):
     assert handle not in cluster.results
 
 
+def test_a_second_reply_of_a_replica_is_settled_only_by_its_own_flag():
+    """After a relay, a follower replies again, perhaps with the result of an uncommitted write."""
+    cluster = Cluster()
+    handle = cluster.ask([1, 2])
+    one, other = (flight.message for flight in cluster.waiting(QueryReply))
+    cluster.reader.on_message(1, replace(one, results=(b"earlier",)))
+    cluster.reader.on_message(1, replace(one, position=one.position + 1, settled=False, matched=False, relayed=True))
+    cluster.reader.on_message(2, other)
+    assert handle not in cluster.results
+
+
 def test_a_write_that_replaces_a_rolled_back_one_is_noticed():
     cluster = Cluster()
     cluster.abandon(cluster.first, b"y", b"1", [1])
