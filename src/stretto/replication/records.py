@@ -8,6 +8,7 @@ and state machine. A checkpoint is persisted as its chunks. A bootstrap is recor
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import ClassVar
 
 import msgspec
@@ -78,6 +79,20 @@ class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
     """Of the code that has executed the log, after a checkpoint and after an edit; see `stretto.replication.recovery.edit_check`."""
     platform: str = ""
     """The Python and the processor that ran this code. Empty without a fingerprint, and before release 0.5."""
+    is_outvoted: bool | None = None
+    """Whether a majority has other data; None if the last verdict stands. See `stretto.replication.recovery.write_comparison`."""
+
+
+class Verdict(Outcome, frozen=True, array_like=True, tag=207, gc=False):
+    """An `Outcome` that sets `is_outvoted`, and so is more than a hint. It is read back as an `Outcome`."""
+
+    is_hint: ClassVar[bool] = False
+
+
+def is_outvoted(records: Iterable[Message]) -> bool:
+    """Whether the last verdict in these records is that a majority has other data."""
+    verdicts = [record.is_outvoted for record in records if isinstance(record, Outcome) and record.is_outvoted is not None]
+    return bool(verdicts) and verdicts[-1]
 
 
 RECORDS: tuple[type[Message], ...] = (

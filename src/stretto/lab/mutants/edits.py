@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import Hunter, steady
+from stretto.lab.mutants.hunters import Hunter, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _COMPARISON = "stretto.replication.recovery.write_comparison"
@@ -34,9 +34,25 @@ MUTANTS = (
         "outvoted-data-copied",
         "A replica that has been outvoted gives its state to no member",
         "stretto.replication.recovery.state_transfer",
-        "receiver < self.group.n and self._withholds_state()",
+        "receiver not in self._rescuers and self._withholds_state()",
         "False",
         _hunter("edit,restart", "memory"),
+    ),
+    Mutant(
+        "outvoted-data-backed-up",
+        "A replica that has been outvoted gives its state to no backup",
+        "stretto.replication.recovery.state_transfer",
+        "receiver not in self._rescuers and",
+        "receiver < self.group.n and",
+        scenario("recovery/test_different_writes.py::test_an_outvoted_replica_gives_its_state_to_a_rescue_but_not_to_a_backup"),
+    ),
+    Mutant(
+        "verdict-forgotten-at-a-restart",
+        "A replica that has been outvoted still withholds its state after a restart",
+        _COMPARISON,
+        "self._outvoted_at = self.state.committed if record.is_outvoted else None",
+        "pass",
+        scenario("recovery/test_different_writes.py::test_the_verdict_outlasts_a_restart_of_all"),
     ),
     Mutant(
         "difference-never-ends",

@@ -14,7 +14,8 @@ its first call. A replica is *outvoted* while f+1 others have the same digest ag
 
 A replica that stays could become the majority by being copied. Its verdict lapses when one of the f+1 restarts, just when that one looks
 for a state. So from its first verdict on it *withholds* its state, until f peers have its data, or f peers have been outvoted too. Then at
-most f replicas withhold, and any f+1 from which a replica recovers include one that does not.
+most f replicas withhold, and any f+1 from which a replica recovers include one that does not. The verdict is stored, since it
+must also outlast a restart of all. Only a rescue gets a withheld state.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from stretto.core.state_machine import name_in
 from stretto.core.write_digest import writes_differ
 from stretto.replication.messages import CONFIGURATION, SEVERAL, WriteDigests
 from stretto.replication.part import Part, Shared
-from stretto.replication.records import Outcome
+from stretto.replication.records import Outcome, Verdict
 from stretto.replication.recovery.edit_check import EditCheck
 from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.recovery.votes import independent_votes, listed, origin_of
@@ -100,7 +101,7 @@ class WriteComparison(Part):
         return bool(self.differences.keys() - self.group.current_voters(self._outvoted_peers))
 
     def withholds_state(self) -> bool:
-        """Whether no member or observer may copy our state."""
+        """Whether only a rescue may copy our state."""
         return self._outvoted_at is not None and len(self.group.current_voters(self._outvoted_peers)) < self.group.quorums.f
 
     def take_over(self, former: WriteComparison) -> None:
@@ -115,6 +116,21 @@ class WriteComparison(Part):
             if self._transfer.copied_from != SEVERAL:
                 self.port.report("replay stored other data", position=self.state.committed)
             self._transfer.forget_origin()
+        if isinstance(record, Outcome) and record.is_outvoted is not None:
+            self._outvoted_at = self.state.committed if record.is_outvoted else None
+            self._begin_rounds()
+
+    def records(self) -> list[Message]:
+        return [] if self._outvoted_at is None else [self._verdict()]
+
+    def _verdict(self) -> Verdict:
+        return Verdict(self.state.outcome_at(self.state.committed), is_outvoted=self._outvoted_at is not None)
+
+    def _change_verdict(self, outvoted_at: int | None, event: str) -> None:
+        self._outvoted_at = outvoted_at
+        self.port.report(event, position=self.state.committed)
+        if self.port.durable:
+            self.port.persist(self._verdict())
 
     # Rounds
 
@@ -214,8 +230,7 @@ class WriteComparison(Part):
             return
         compared = [equal for equal in map(self._compared, self._replies.values()) if equal and max(equal) >= since]
         if sum(equal[max(equal)] for equal in compared) >= self.group.quorums.f:
-            self._outvoted_at = None
-            self.port.report("a majority has this data again", position=self.state.committed)
+            self._change_verdict(None, "a majority has this data again")
 
     def _describe(self, position: int) -> str:
         entry = self.state.log.entry_at(position)
@@ -236,7 +251,7 @@ class WriteComparison(Part):
         ballots = self._ballots(voters)
         if any(max(Counter(ballot.values()).values()) >= majority for ballot in ballots):
             if self._outvoted_at is None:
-                self.port.report("outvoted: no replica may copy this data", position=self.state.committed)
+                self._change_verdict(self.state.committed, "outvoted: no replica may copy this data")
             self.is_outvoted, self._outvoted_at = True, self.state.committed
         elif differences.keys() <= self._replies.keys() or len(differences) < majority:
             self.is_outvoted = self._has_withdrawn = False
@@ -283,10 +298,12 @@ class WriteComparison(Part):
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`, and `stretto.runtime.admin.member_status.DifferentData`."""
-        if not (differences := self.differences):
+        differences, withholds = self.differences, self.withholds_state()
+        if not (differences or withholds):
             return {"different_data": None}
-        first = _earliest([*differences.values()])
-        found = {"replicas": [*differences], "position": first.high, "call": first.call, "is_outvoted": self.is_outvoted}
+        first = _earliest([*differences.values()]) if differences else None
+        position, call = (self._outvoted_at, "") if first is None else (first.high, first.call)
+        found = {"replicas": [*differences], "position": position, "call": call, "is_outvoted": self.is_outvoted or withholds}
         return {"different_data": found}
 
     def snapshot(self) -> Any:
