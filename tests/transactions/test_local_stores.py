@@ -463,6 +463,33 @@ def test_a_change_of_a_value_that_was_assigned_and_read_back_fails(world):
         items["cart"].append("tea")
 
 
+@dataclass
+class Cart:
+    items: list[str]
+
+
+@pytest.mark.parametrize("hold", [lambda cart: cart, lambda cart: (cart,), Cart], ids=["list", "tuple", "dataclass"])
+def test_a_change_after_the_assignment_fails_the_whole_transaction(world, hold):
+    def pay(items):
+        cart = []
+        items["cart"] = hold(cart)
+        cart.append("tea")
+        items["balance"] = 70
+
+    with pytest.raises(BadTransaction, match="'cart' was changed in place"), Store(connect(world)) as store:
+        store.run(pay)
+    assert read(connect(world), "cart", "balance") == [None, None]
+
+
+def test_one_dict_may_be_changed_and_assigned_to_several_keys(world):
+    with Store(connect(world)) as store, store.transaction() as items:
+        row = {}
+        for key in ("cart", "saved"):
+            row["key"] = key
+            items[key] = row
+    assert read(connect(world), "cart", "saved") == [{"key": "cart"}, {"key": "saved"}]
+
+
 def test_assigning_one_copy_does_not_excuse_the_change_of_another(world):
     write(connect(world), order={"items": []})
 
