@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -12,6 +12,7 @@ import msgspec
 
 from stretto.services.values.dates import date_base, date_hook
 from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
+from stretto.services.values.records import keyed_parts, mappings
 
 SCALARS: frozenset[type] = frozenset((bool, int, str, bytes, float, type(None)))
 _NATIVE_IN_RESULTS = (bytes, date_base(datetime))
@@ -62,17 +63,10 @@ def _has_sets(value: Any) -> bool:
 
 
 def _parts(value: Any) -> dict[Any, Any]:
-    """The items of a collection by key or index, or the fields of a record by name. Any other value has none."""
-    if isinstance(value, dict):
-        return value
-    if isinstance(value, list | tuple):
-        return dict(enumerate(value))
-    if is_model(type(value)):
-        return {**vars(value), **(value.model_extra or {})}
+    """As `keyed_parts`, with the names that a struct's fields have in its encoding. An attrs object has none."""
     if isinstance(value, msgspec.Struct):
         return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
-    fields = dataclasses.fields(value) if dataclasses.is_dataclass(value) else ()
-    return {field.name: getattr(value, field.name, None) for field in fields}
+    return {} if hasattr(value, "__attrs_attrs__") else keyed_parts(value)
 
 
 def encode_with_any(
@@ -115,20 +109,15 @@ def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:
 
 def check_models(given: Any, arrived: Any) -> None:
     """Raise TypeError if decoding has made a model of a dict, at any depth. Its validators would never have run."""
-    pairs: Iterable[tuple[Any, Any]] = ()
     if is_model(type(arrived)):
-        if isinstance(given, dict):
+        if isinstance(given, mappings()):
             name = type(arrived).__name__
             raise TypeError(f"expected {name}, not a dict; pass {name}.model_validate(...)")
-    elif isinstance(arrived, dict) and isinstance(given, dict):
-        pairs = ((given.get(key), item) for key, item in arrived.items())
-    elif isinstance(arrived, list | tuple) and isinstance(given, list | tuple):
-        pairs = zip(given, arrived, strict=False)
-    elif names := getattr(arrived, "__struct_fields__", None) or getattr(arrived, "__dataclass_fields__", None):
-        fields = given if isinstance(given, dict) else {name: getattr(given, name, None) for name in names}
-        pairs = ((fields.get(name), getattr(arrived, name, None)) for name in names)
-    for pair in pairs:
-        check_models(*pair)
+        return
+    parts = keyed_parts(given)
+    for key, counterpart in keyed_parts(arrived).items():
+        if type(counterpart) not in SCALARS:
+            check_models(parts.get(key), counterpart)
 
 
 def encode_any(value: Any) -> bytes:

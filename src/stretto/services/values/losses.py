@@ -9,7 +9,7 @@ from typing import Any
 from uuid import UUID
 
 from stretto.services.values.encoding import SCALARS
-from stretto.services.values.mutable import attributes_of
+from stretto.services.values.records import fields_of, keyed_parts
 
 _TEXT_WHEN_ENCODED = (Decimal, UUID, date, time, timedelta)
 
@@ -25,16 +25,9 @@ def paired_parts(given: Any, arrived: Any, path: str) -> Iterator[tuple[Any, Any
                 waiting.append((part, counterparts[key], f"{path}[...]" if is_collection else f"{path}.{key}"))
 
 
-def keyed_parts(value: Any) -> dict[Any, Any]:
-    """The items of a collection by key or index, or the attributes of a record by name."""
-    if isinstance(value, dict):
-        return value
-    return dict(enumerate(value)) if isinstance(value, list | tuple) else attributes_of(value) or {}
-
-
 def is_record(value: Any) -> bool:
     """Whether a value is a dataclass, a model, a struct or an attrs object."""
-    return attributes_of(value) is not None
+    return fields_of(value) is not None
 
 
 def is_reordered(given: Any, arrived: Any) -> bool:

@@ -13,7 +13,6 @@ from functools import cached_property, partial
 from itertools import repeat
 from typing import Any
 
-import msgspec
 from msgspec import Raw, inspect
 
 from stretto.services.deep_stack import on_own_stack
@@ -21,6 +20,7 @@ from stretto.services.values.declared import ValueType, has_dicts, has_dynamic_p
 from stretto.services.values.encoding import encode_plain, encode_value
 from stretto.services.values.models import is_model
 from stretto.services.values.ordered import encode_ordered, encode_prepared
+from stretto.services.values.records import fields_of
 
 
 class MutableType(ValueType):
@@ -141,19 +141,11 @@ def _enum_values(value: Any) -> Any:
 
 
 def attributes_of(value: Any) -> dict[str, Any] | None:
-    """The attributes of a record, without cached properties; None if the value is no record."""
+    """The fields of a record and its other attributes, without cached properties; None if the value is no record."""
     kind: Any = type(value)
-    if isinstance(value, msgspec.Struct):
-        names = list(value.__struct_fields__)
-    elif is_model(kind):
-        names = ["model_extra"]
-    elif hasattr(kind, "__attrs_attrs__"):
-        names = [field.name for field in kind.__attrs_attrs__]
-    elif dataclasses.is_dataclass(kind):
-        names = [field.name for field in dataclasses.fields(kind)]
-    else:
+    if (fields := {"model_extra": value.model_extra} if is_model(kind) else fields_of(value)) is None:
         return None
-    attributes = {name: getattr(value, name) for name in names if hasattr(value, name)} | getattr(value, "__dict__", {})
+    attributes = fields | getattr(value, "__dict__", {})
     attributes.pop("__orig_class__", None)  # set by `Box[int](...)`
     if is_model(kind) and kind.model_config.get("use_enum_values"):
         attributes = _enum_values(attributes)

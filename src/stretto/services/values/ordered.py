@@ -17,7 +17,7 @@ import msgspec
 from stretto.services.values.dates import date_hook
 from stretto.services.values.encoding import SCALARS, encode_event
 from stretto.services.values.models import dump_hook, enc_hook
-from stretto.services.values.omitted_fields import field_names
+from stretto.services.values.records import assign, field_names
 
 
 def keeps_order(service_class: Any) -> bool:
@@ -82,7 +82,7 @@ def _reader(kind: Any) -> Callable[[Any], Collection[Any]] | None:
         return None
     if issubclass(kind, list | tuple):
         return tuple
-    names = field_names(kind)
+    names = field_names(kind) or ()
     return attrgetter(*names) if len(names) > 1 else lambda value: [getattr(value, name) for name in names]
 
 
@@ -97,7 +97,6 @@ def _plain_copy(value: Any) -> Any:
         return _plain_copy(sorted(value))
     if names := field_names(type(value)):  # type: ignore[arg-type]
         value = copy(value)
-        assign = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
         for name in names:
             if (field := _prepared(getattr(value, name, None))) is not getattr(value, name, None):
                 assign(value, name, field)

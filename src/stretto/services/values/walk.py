@@ -1,0 +1,119 @@
+"""The walk over a value that the searches for secrets, omitted fields and undeclared fields share.
+
+Visiting the parts one by one takes ten times as long as encoding the value. So the walk goes level by level, and takes all objects of one
+class at once.
+"""
+
+from __future__ import annotations
+
+import marshal
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from itertools import chain
+from keyword import iskeyword
+from typing import Any, TypeAlias
+
+from stretto.services.values.encoding import SCALARS
+from stretto.services.values.records import field_names, fields_of, mappings
+
+COLLECTIONS = (list, tuple, set, frozenset)
+
+Reader: TypeAlias = Callable[[list[Any]], list[Any]]
+"""Gives some parts of a group of objects that have one class."""
+
+Expected: TypeAlias = "dict[Any, list[tuple[Reader, Expected]]]"
+"""The classes that are expected in one place. Each has readers of the parts that matter, with what is expected of those."""
+
+_FIELD_READER = """
+def read(records):
+    parts = []
+    {scalars} = int
+    for record in records:{fields}
+    return parts
+"""
+
+_FIELD = """
+        if type({field}) is not {scalar}:
+            if type({field}) in SCALARS:
+                {scalar} = type({field})
+            else:
+                parts.append({field})"""
+
+
+def unexpected_groups(value: Any, expected: Expected) -> Iterator[list[Any]]:
+    """Yield the objects within a value, itself included, that are neither scalars nor expected, in groups of one class.
+
+    Nothing is expected within those, and only there may the value hold itself. An object may come more than once, and plain data within an
+    unexpected dict may be left out.
+    """
+    waiting = [([value], expected)]
+    seen: set[int] = set()
+    for values, classes in waiting:
+        kinds = set(map(type, values)) if len(values) != 1 else (type(values[0]),)
+        for kind in kinds:
+            if kind in SCALARS:
+                continue
+            group = values if len(kinds) == 1 else [each for each in values if type(each) is kind]
+            if kind in classes:
+                for read, inner in classes[kind]:
+                    waiting.append((read(group), inner))
+                continue
+            yield group
+            read = _reader(kind, mappings())
+            try:
+                parts = read(group)
+            except AttributeError:  # a field has no value
+                read = _all_fields
+                parts = read(group)
+            if parts:  # only these objects can be part of a cycle
+                fresh = {id(each): each for each in group if id(each) not in seen}
+                seen.update(fresh)
+                waiting.append((parts if len(fresh) == len(group) else read([*fresh.values()]), {}))
+
+
+def objects_in(value: Any) -> Iterator[list[Any]]:
+    """The records and other objects within a value, in groups of one class."""
+    return unexpected_groups(value, {})
+
+
+def items_of(collections: list[Any]) -> list[Any]:
+    """The reader for lists and the like."""
+    return [*collections[0]] if len(collections) == 1 else [*chain.from_iterable(collections)]
+
+
+def values_of(dicts: list[Any]) -> list[Any]:
+    """The reader for dicts."""
+    return items_of([each.values() for each in dicts])
+
+
+@cache
+def _reader(kind: Any, dicts: tuple[type, ...]) -> Reader:
+    """The reader of all parts of a class's instances, but for some that hold no object."""
+    if issubclass(kind, dicts):
+        return lambda group: [] if _is_built_in(group) else values_of(group)
+    if issubclass(kind, COLLECTIONS):
+        return items_of
+    return _field_reader(names) if (names := field_names(kind)) else _all_fields
+
+
+def _field_reader(names: Iterable[str]) -> Reader:
+    """Generate the reader of the fields that hold no scalar. Remembering each field's last scalar class halves the time."""
+    fields = [f"record.{name}" if name.isidentifier() and not iskeyword(name) else f"getattr(record, {name!r})" for name in names]
+    scalars = [f"scalar_{index}" for index in range(len(fields))]
+    steps = (_FIELD.format(field=field, scalar=scalar) for field, scalar in zip(fields, scalars, strict=True))
+    defined: dict[str, Reader] = {}
+    exec(_FIELD_READER.format(scalars=" = ".join(scalars), fields="".join(steps)), {"SCALARS": SCALARS}, defined)
+    return defined["read"]
+
+
+def _all_fields(group: list[Any]) -> list[Any]:
+    return [part for each in group for part in (fields_of(each) or {}).values() if type(part) not in SCALARS]
+
+
+def _is_built_in(value: Any) -> bool:
+    """Whether `marshal` takes a value, which then holds only built-in types. That is several times as fast as the walk."""
+    try:
+        marshal.dumps(value)
+    except ValueError:
+        return False
+    return True
