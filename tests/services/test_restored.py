@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import functools
+import re
 
-import msgspec
 import pytest
 
 import stretto
 import stretto.transactions
 from stretto import Cell, Service, operation
+from stretto.core.cluster_version import Since
 from stretto.core.config import Limits
+from stretto.replication.messages import CONFIGURATION, Configuration, Request
+from stretto.replication.records import Committed
+from stretto.replication.rsm.config_entries import encode_configuration
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceMachine
 
@@ -52,10 +56,13 @@ def begun_with_backup(service, cluster_id=b"new life"):
     state = ReplicatedState.at_first(ServiceMachine(service), Limits())
     state.set_cluster_id(cluster_id)
     state.begin_with(b"former life", [])
+    floor = encode_configuration(Configuration(1, 1, cluster_version=Since.NUMBER_FLOOR, number_floor=1))
+    state.replay(Request(0, CONFIGURATION, 1, 0, 0, (floor,)))
+    state.replay(Committed(2, 2))
     return state
 
 
-def test_restored_runs_once_per_part_before_the_first_checkpoint():
+def test_restored_runs_once_per_part_before_the_checkpoint_with_the_floor():
     both = stretto.combine(Tickets, Seats)
     state = begun_with_backup(both)
     assert (state.machine.service.next_ticket.value, state.machine.service.is_doubtful.value, state.machine.events) == (1_000, True, [])
@@ -86,8 +93,8 @@ def test_no_cluster_begins_if_the_method_fails():
             super().restored()
             raise KeyError("seat")
 
-    with pytest.raises(msgspec.DecodeError, match=r"restored\(\) has raised KeyError\('seat'\) at .*test_restored.py"):
-        begun_with_backup(Failing)
+    failure = begun_with_backup(Failing).take_batch().restore_failure
+    assert re.search(r"restored\(\) has raised KeyError\('seat'\) at .*test_restored.py", failure)
 
 
 def test_a_combined_service_has_the_latest_version_of_its_parts():

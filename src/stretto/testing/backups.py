@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.cluster_version import Since
 from stretto.core.config import Limits
 from stretto.core.errors import ConfigurationError
 from stretto.core.state_machine import FAILURE
@@ -44,17 +43,11 @@ def read_backup(file: str | Path, service_class: type[Service]) -> dict[str, Any
     return {name: _contents(container) for name, container in backup.containers().items()}
 
 
-class _UnrestoredMachine(ServiceMachine):
-    def restored(self, time_ns: int, entropy: int = 0) -> bool:
-        """Leave the state as it was in its cluster. From `Since.NUMBER_FLOOR` on, only the replay of an earlier restore calls this."""
-        return self._context.cluster_version >= Since.NUMBER_FLOOR and super().restored(time_ns, entropy)
-
-
 class LoadedBackup:
     """The state of a service in a backup, at the backup's version. Raises ConfigurationError as `read_backup` does."""
 
     def __init__(self, file: Path, service_class: type[Service]) -> None:
-        self._codec, self._machine = ServiceCodec(service_class), _UnrestoredMachine(service_class)
+        self._codec, self._machine = ServiceCodec(service_class), ServiceMachine(service_class)
         header, limits = check(file), Limits()
         state = ReplicatedState(self._machine, limits.max_sessions, limits.checkpoint_operations)
         try:

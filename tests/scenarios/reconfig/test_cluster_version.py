@@ -9,7 +9,7 @@ from epochs import OPERATOR, join, order
 
 from stretto import List, Service, operation
 from stretto.catalog import protocol, protocol_names
-from stretto.core.cluster_version import CLUSTER_VERSION
+from stretto.core.cluster_version import CLUSTER_VERSION, Since
 from stretto.core.protocol import Backup
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, Upgrade
 from stretto.replication.rsm.config_entries import SENTINEL_VERSION, configuration_in, encode_configuration
@@ -103,12 +103,13 @@ def test_a_cluster_without_calls_does_not_rise_when_its_last_replica_is_upgraded
     assert cluster.record() == [1]
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_restored_cluster_keeps_the_version_of_its_backup(version):
+@pytest.mark.parametrize("version", [1, 2, Since.NUMBER_FLOOR])
+def test_a_restored_cluster_rises_only_to_the_version_of_the_number_floor(version):
     original = Cluster(initial=(version,) * 3)
     original.record()
     state = original.replicas[0].state
-    assert Cluster(initial=(2, 2, 2), backup=Backup(b"backup", state.cluster_id, state.records())).record() == [version, version]
+    restored = Cluster(initial=(CLUSTER_VERSION,) * 3, backup=Backup(b"backup", state.cluster_id, state.records()))
+    assert restored.record() == [version, Since.NUMBER_FLOOR]
 
 
 def test_a_service_outside_a_cluster_has_the_newest_version():

@@ -529,13 +529,13 @@ def test_a_bootstrap_with_a_backup_begins_with_its_state(durable: bool, checkpoi
     for index in range(3):
         stage._begin_again(index, Start(bootstrap=True, backup=backup))
     stage.run(50 * MS)
-    assert [(replica.view, replica.group.status) for replica in replicas_of(stage)] == [(0, Status.NORMAL)] * 3
+    assert [replica.group.status for replica in replicas_of(stage)] == [Status.NORMAL] * 3
     if durable:
         for index in range(3):
             stage.crash(index)
         for index in range(3):
             stage.restart(index)
-    assert [replica.state.committed for replica in replicas_of(stage)] == [1, 1, 1]
+    assert [replica.state.committed for replica in replicas_of(stage)] == [3] * 3, "the backup, the rise and the number floor"
     assert not replicas_of(stage)[0].state.sessions.records
     got = stage.call(stage.client(), codec.encode("get", (b"k",)))
     stage.run(100 * MS)
