@@ -5,6 +5,8 @@ import sys
 
 from former import running
 
+from support.waiting import wait_for
+
 
 class MixedCluster:
     """Replicas by index, and further processes by name. `prefixes`: by name, the words that run a process on its host."""
@@ -29,6 +31,12 @@ class MixedCluster:
 
     def start(self, index, release, *options):
         self.spawn(index, release, "-m", "stretto", "replica", "--index", str(index), "--data", f"{index}.data", *options)
+
+    def bootstrap(self, release):
+        """Start all replicas, and begin a new cluster."""
+        for index in range(self.config.n):
+            self.start(index, release)
+        wait_for(lambda: self.run(release, "begin").returncode == 0, "the cluster has begun")
 
     def log(self, name):
         return (self.directory / f"{name}.log").read_text("utf-8")

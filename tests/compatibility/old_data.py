@@ -29,7 +29,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b", "2ecfb0f4")
+COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b", "2ecfb0f4", "ec8c54a0")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
@@ -263,6 +263,22 @@ def make_workshop(commit, folder, is_killed):
                     kill(folder)
 
 
+def make_tickets(commit, folder, is_killed):
+    """A service with stamped calls and random numbers, and what it answers. After a kill, the logs hold the calls since an orderly stop."""
+    import old_tickets
+
+    file = new_cluster(commit, folder, 36 + is_killed, "--service", "old_tickets:Tickets")
+    with running(folder), stretto.connect(file) as cluster:
+        old_tickets.write(cluster.service(old_tickets.Tickets), range(CHECKPOINT_OPERATIONS))
+    with running(folder), stretto.connect(file) as cluster:
+        tickets = cluster.service(old_tickets.Tickets)
+        old_tickets.write(tickets, range(CHECKPOINT_OPERATIONS, CHECKPOINT_OPERATIONS + 8))
+        Path(folder, "answers").write_text(repr(tickets.all()))
+        back_up(commit, folder)
+        if is_killed:
+            kill(folder)
+
+
 def make_alarm(commit, folder):
     """A key-value store whose memory alarm is raised. The logs end with writes that it has refused."""
     file = new_cluster(commit, folder, 31)
@@ -375,7 +391,7 @@ OTHERS = {
     "behind": (["e079fa5"], make_behind),
     "killed": (["e079fa5", *since("4cfde485")], make_killed),
     "service": (["e079fa5", *since("4cfde485")], make_service),
-    "keys": (since("a670420"), make_keys),
+    "keys": ([commit for commit in since("a670420") if commit not in since("ec8c54a0")], make_keys),  # later, all clusters have keys
     "redis": (since("a670420"), make_redis),
     "groups": (since("a670420"), make_groups),
     "batteries": (since("4cfde485"), make_batteries),
@@ -386,6 +402,8 @@ OTHERS = {
     "timers": (since("af12ce3b"), make_timers),
     "workshop-stopped": (since("2ecfb0f4"), partial(make_workshop, is_killed=False)),
     "workshop-killed": (since("2ecfb0f4"), partial(make_workshop, is_killed=True)),
+    "tickets-stopped": (since("ec8c54a0"), partial(make_tickets, is_killed=False)),
+    "tickets-killed": (since("ec8c54a0"), partial(make_tickets, is_killed=True)),
 }
 
 if __name__ == "__main__":

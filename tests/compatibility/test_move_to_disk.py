@@ -1,4 +1,4 @@
-"""Clusters of release 0.6 in memory, whose file now means "disk". No way to this release loses a call that a client has counted."""
+"""Clusters of release 0.7 in memory, whose file now says "disk". No way to this release loses a call that a client has counted."""
 
 import re
 import threading
@@ -26,17 +26,16 @@ ALL = range(3)
 
 
 class Cluster(MixedCluster):
-    """Three replicas whose file lacks `durability`. `count`: the increments that have been acknowledged."""
+    """Three replicas, at first in memory. `count`: the increments that have been acknowledged."""
 
     def __init__(self, directory):
         config = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", multicast=False)
         super().__init__(directory, replace(config, timeouts=Timeouts(request_timeout_ms=60_000)))
         self.file, self.count = directory / "cluster.toml", 0
-        self.set_durability(None)
+        self.set_durability("memory")
 
     def set_durability(self, durability):
-        line = "" if durability is None else f'durability = "{durability}"\n'
-        self.file.write_text(line + re.sub("durability = .*\n", "", self.file.read_text()))
+        self.file.write_text(f'durability = "{durability}"\n' + re.sub("durability = .*\n", "", self.file.read_text()))
 
     def start_without_data(self, index, release):
         self.spawn(index, release, "-m", "stretto", "replica", "--index", str(index))
@@ -97,7 +96,7 @@ class Cluster(MixedCluster):
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return source_of(RELEASES["0.6"], tmp_path_factory.mktemp("releases"))
+    return source_of(RELEASES["0.7"], tmp_path_factory.mktemp("releases"))
 
 
 @pytest.fixture
@@ -109,10 +108,11 @@ def cluster(tmp_path):
 
 
 @pytest.mark.parametrize("moved", [2, 3])
-def test_a_rolling_restart_moves_to_disk_and_the_way_back_needs_the_key(cluster, old, moved):
+def test_a_rolling_restart_moves_to_disk_and_the_old_release_opens_the_data(cluster, old, moved):
     for index in ALL:
-        cluster.start(index, old)
+        cluster.start_without_data(index, old)
     begin(cluster.config)
+    cluster.set_durability("disk")
     with cluster.counting():
         cluster.roll(cluster.start, range(moved))
     assert cluster.disks() == [index < moved for index in ALL]
@@ -122,9 +122,6 @@ def test_a_rolling_restart_moves_to_disk_and_the_way_back_needs_the_key(cluster,
 
     cluster.stop(0)
     cluster.start(0, old)
-    assert cluster.exit_status(0) == 2
-    cluster.set_durability("disk")
-    cluster.start(0, old)
     assert cluster.disks() == [True] * 3
     cluster.assert_nothing_lost()
 
@@ -133,6 +130,7 @@ def test_a_replica_without_data_stays_in_memory_while_a_peer_does(cluster, old):
     for index in ALL:
         cluster.start_without_data(index, old)
     begin(cluster.config)
+    cluster.set_durability("disk")
     with cluster.counting():
         cluster.roll(cluster.start_without_data, ALL)
         assert cluster.disks() == [False] * 3
@@ -155,7 +153,7 @@ def test_down_moves_a_local_cluster_first(cluster, old, replaces_a_member):
             previous, new = "{}:{}".format(*cluster.config.places[2]), f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
             cluster.spawn("joined", old, "-m", "stretto", "replica", "--at", new)
             wait_for(lambda: cluster.run(old, "member", "replace", previous, new).returncode == 0, "the member is replaced")
-    cluster.set_durability(None)
+    cluster.set_durability("disk")
     cluster.succeeds(ROOT, "cluster", "down")
     cluster.close()
     cluster.succeeds(ROOT, "cluster", "up")
@@ -165,6 +163,7 @@ def test_down_moves_a_local_cluster_first(cluster, old, replaces_a_member):
 
 def test_no_empty_cluster_replaces_one_whose_replicas_had_all_died(cluster, old):
     cluster.succeeds(old, "cluster", "up")
+    cluster.set_durability("disk")
     local = LocalCluster(cluster.directory)
     for index in ALL:
         local.kill(index)

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import old_batteries
 import old_shop
+import old_tickets
 import old_timers
 import old_workshop
 import pytest
@@ -193,6 +194,21 @@ def test_after_a_crash_stored_write_digests_refuse_an_edit_and_timers_and_jobs_g
     with started(folder) as client:
         assert repr(old_workshop.read(client.service(old_workshop.Workshop))) == (folder / "answers").read_text()
     check_workshop(unpacked(archive, tmp_path / "unedited"))
+
+
+@pytest.mark.thorough
+@recordings("tickets-stopped", "tickets-killed")
+def test_stamped_calls_and_random_numbers_replay_as_they_ran(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            tickets = client.service(old_tickets.Tickets)
+            guests, labels = tickets.all()
+            assert repr((guests, labels)) == (tmp_path / "answers").read_text()
+            assert not list(tmp_path.glob("replica-*.data/before-edit"))
+            wait_for(lambda: run(["upgrade", "--cluster", "--config", str(tmp_path / "cluster.toml")]) == 0, "the cluster version rises")
+            guest = old_tickets.Guest("new")
+            ticket = tickets.sell(guest)
+            assert tickets.all() == (sorted([*guests, (ticket, guest)]), labels)
 
 
 @pytest.mark.thorough

@@ -1,4 +1,4 @@
-"""Release 0.6 and this one run a user's service whose records lack a default, through crashes, the rise and restores."""
+"""A user's service whose records lack a default goes from release 0.6 through 0.7 to this one, with crashes, the rise and a restore."""
 
 import shutil
 import time
@@ -9,6 +9,7 @@ from former import RELEASES, ROOT, compiled, source_of
 from mixed_cluster import MixedCluster
 from msgspec.structs import replace
 
+from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.config import Limits, Timeouts
 from stretto.runtime.admin.health import is_whole, warned
 from stretto.runtime.admin.status import ask_members, statuses_of
@@ -64,11 +65,11 @@ class Cluster(MixedCluster):
         config = loopback_config(3, "adaptive", "shop:Shop")
         super().__init__(directory, replace(config, durability="disk", limits=limits, timeouts=timeouts))
 
-    def begin(self, releases, *options):
-        """Bootstrap the cluster, and return the warnings of that."""
+    def restore(self, releases, backup):
+        """Replace the cluster by one from a backup, and return the warnings of that."""
         for index, release in enumerate(releases):
             shutil.rmtree(self.directory / f"{index}.data", ignore_errors=True)
-            self.start(index, release, *options)
+            self.start(index, release, "--restore", backup)
         wait_for(lambda: all(status.has_replied for status in statuses_of(ask_members(self.config))), "all replicas reply")
         done = self.run(ROOT, "begin")
         assert done.returncode == 0, done.stderr
@@ -108,12 +109,12 @@ class Cluster(MixedCluster):
 
 
 def test_releases_agree_through_crashes_and_the_rise_and_a_restore_store_the_defaults(tmp_path, tmp_path_factory):
-    old = compiled(source_of(RELEASES["0.6"], tmp_path_factory.mktemp("release")))
+    old = compiled(source_of(RELEASES["0.7"], tmp_path_factory.mktemp("release")))
     with closing(Cluster(tmp_path)) as cluster:
-        cluster.begin([old] * 3)
+        cluster.bootstrap(source_of("2ecfb0f4", tmp_path_factory.mktemp("release")))
         cluster.spawn("client", old, "-c", CLIENT)
         cluster.pass_checkpoints()
-        for releases in ({0: ROOT}, {1: ROOT}, {0: old, 1: ROOT, 2: ROOT}, {1: old}, {0: ROOT, 1: ROOT}):
+        for releases in (dict.fromkeys(range(3), old), {0: ROOT}, {1: ROOT}, {0: old, 1: ROOT, 2: ROOT}, {1: old}, {0: ROOT, 1: ROOT}):
             cluster.crash(releases)
         assert (cluster.cluster_versions(), cluster.count_stored(b"discount") < 99) == ({5}, True)
         (tmp_path / "last.backup").rename(tmp_path / "fifth.backup")
@@ -121,14 +122,10 @@ def test_releases_agree_through_crashes_and_the_rise_and_a_restore_store_the_def
         assert cluster.run(ROOT, "upgrade", "--cluster").returncode == 0
         cluster.pass_checkpoints()
         cluster.crash({2: ROOT})
-        assert (cluster.cluster_versions(), cluster.count_stored(b"discount") >= 149, cluster.count_stored(b"::ffff:a00")) == ({6}, True, 0)
+        assert cluster.cluster_versions() == {CLUSTER_VERSION}
+        assert (cluster.count_stored(b"discount") >= 149, cluster.count_stored(b"::ffff:a00")) == (True, 0)
         assert cluster.exit_status("client") == 0, cluster.log("client")
-        issued = cluster.place()
 
         cluster.kill(0, 1, 2)
-        assert "will issue the fencing tokens" in cluster.begin([ROOT, old, ROOT], "--restore", "fifth.backup")
-        assert (cluster.place() < issued, cluster.cluster_versions()) == (True, {5})
-
-        cluster.kill(0, 1, 2)
-        assert "warning" not in cluster.begin([ROOT] * 3, "--restore", "fifth.backup")
+        assert "warning" not in cluster.restore([ROOT, old, ROOT], "fifth.backup")
         assert (len(str(cluster.place())), cluster.cluster_versions(), cluster.count_stored(b"discount") >= 149) == (16, {6}, True)
