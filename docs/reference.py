@@ -14,7 +14,7 @@ import msgspec
 
 from stretto.checkup.findings import EXCHANGES
 from stretto.cli.main import stretto
-from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast, Timeouts, TimerSettings
+from stretto.core.config import ClusterConfig, Epoch, HistorySettings, Limits, Member, Multicast, Timeouts, TimerSettings
 from stretto.core.config_http import Http
 from stretto.core.config_rules import RELATIONS
 from stretto.lab.support.degradations import DEGRADATIONS
@@ -35,6 +35,7 @@ TABLES: dict[str, type[msgspec.Struct]] = {
     "`[timeouts]`": Timeouts,
     "`[limits]`": Limits,
     "`[timers]`": TimerSettings,
+    "`[history]`": HistorySettings,
     "`[epoch]`": Epoch,
 }
 """The tables of a configuration file, by their headings."""
@@ -60,7 +61,7 @@ _ADVANCED = {
     "max_stream_bytes",
 }
 """The tuning settings that no how-to needs, and that `stretto check` never advises."""
-_SUBTABLES = {"replicas", "sequencers", "multicast", "http", "timeouts", "limits", "timers", "epoch"}
+_SUBTABLES = {"replicas", "sequencers", "multicast", "http", "timeouts", "limits", "timers", "history", "epoch"}
 _ITEM = re.compile(r"^- ((?:`\w+`(?:, )?)+): (.*(?:\n  .*)*)", re.MULTILINE)
 
 

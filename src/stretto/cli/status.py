@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -39,8 +40,8 @@ def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     """Show the members of a cluster, and what is wrong with it, from any machine that reaches them.
 
     For each member: its role, its view, how many requests it lags behind, its clock offset and error bound, its durability, and
-    the active version of the service. The cluster version follows, with the replicas and observers that lack the next one.
-    Exit status 1 unless all of them serve as one cluster, and calls complete.
+    the active version of the service. The cluster version follows, with the replicas and observers that lack the next one,
+    and how far back the history of calls reaches. Exit status 1 unless all of them serve as one cluster, and calls complete.
     """
     from stretto.runtime.admin.status import ask_present_members
 
@@ -156,6 +157,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
     if pending := [f"{stats.pending:,} in {name}" for name, stats in timers_of(config, members).items() if stats.pending]:
         lines.insert(0, Text(f"pending timers: {', '.join(pending)}"))
+    if history := _history_line(named):
+        lines.insert(0, Text(history))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
     if orders_by_placement(config, members):
@@ -169,6 +172,18 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
     if (versions := cluster_versions(members[: config.n], observers)) is not None:
         lines.insert(0, Text(str(versions)))
     return Group(table, *lines)
+
+
+def _history_line(named: list[tuple[str, dict[str, Any]]]) -> str:
+    """How far back the longest history reaches; empty if no member keeps one."""
+    from stretto.runtime.admin.status import statuses_of
+
+    statuses = statuses_of([member for _, member in named])
+    known = [(each.history_since_s, name) for each, (name, _) in zip(statuses, named, strict=True) if each.history_since_s is not None]
+    if not known:
+        return ""
+    since_s, name = min(known)
+    return f"history since {datetime.fromtimestamp(since_s).astimezone().isoformat(timespec='minutes')}, on {name}"
 
 
 def _text(value: Any) -> str:

@@ -19,6 +19,7 @@ import ctypes
 import errno
 import logging
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from threading import Lock
@@ -87,6 +88,8 @@ class Ballast:
     def __init__(self, directory: Path, descriptor: int) -> None:
         self.room_bytes: int | None = None
         self.is_full = self.is_tight = False
+        self.drop_history: Callable[[], bool] = lambda: False
+        """Deletes a part of the history, which goes before any ballast. Returns whether there was one."""
         self._directory = directory
         self._descriptor = descriptor
         self._reserve = 0  # the reserve's target size; 0 if there can be no ballast
@@ -161,7 +164,8 @@ class Ballast:
         step = self._reserve // _CHUNKS + _BLOCK_BYTES
         try:
             while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
-                if not self._take(step - step % _BLOCK_BYTES):
+                is_full = not self._take(step - step % _BLOCK_BYTES) and self._reserve > 0  # else it cannot preallocate
+                if is_full and not self.drop_history():
                     step //= 2
         except OSError:  # that says nothing of the disk; the next write or check tries again
             return
@@ -229,6 +233,8 @@ class Ballast:
         `spare`: the write belongs to a checkpoint. It uses the copy's space first, and raises NoSpace rather than wait or take the last
         of the reserve.
         """
+        if self.drop_history():
+            return None
         with self._changing:
             self._checks, self._is_short = 0, True
             min_bytes = int(self._reserve * _LAST / 2) if spare else 0
