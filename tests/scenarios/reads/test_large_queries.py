@@ -9,6 +9,7 @@ from acting import MS
 from stretto import Cell, ResultTooLarge, Service, operation, query
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.core.early_send import take_early
 from stretto.core.memory import MemoryBudget
 from stretto.core.results import REFERENCE_BYTES, is_reference, reference_to
 from stretto.replication.messages import NO_GIVER, GetResult, Heartbeat, Query, QueryReply, Request, ResultReply
@@ -223,3 +224,11 @@ def test_a_result_of_the_size_of_a_reference_is_no_reference():
     read = cluster.read(REFERENCE_BYTES - 2)
     cluster.settle()
     assert (len(cluster.results[read]), cluster.new_entries) == (REFERENCE_BYTES, 0)
+
+
+def test_a_large_result_waits_for_no_sync_whether_it_is_given_or_fetched():
+    cluster = Cluster()
+    (reference,) = cluster.reply_to(4_000)
+    (flight,) = cluster.waiting(ResultReply)
+    assert take_early({flight.destination: [flight.message]}, ())
+    assert cluster.replicas[2].joins_sync(GetResult(reference))
