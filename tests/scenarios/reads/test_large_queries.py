@@ -11,7 +11,9 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.early_send import take_early
 from stretto.core.memory import MemoryBudget
+from stretto.core.node import Ended
 from stretto.core.results import REFERENCE_BYTES, is_reference, reference_to
+from stretto.replication.clients.query_client import QueryCalls
 from stretto.replication.messages import NO_GIVER, GetResult, Heartbeat, Query, QueryReply, Request, ResultReply
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
@@ -232,3 +234,45 @@ def test_a_large_result_waits_for_no_sync_whether_it_is_given_or_fetched():
     (flight,) = cluster.waiting(ResultReply)
     assert take_early({flight.destination: [flight.message]}, ())
     assert cluster.replicas[2].joins_sync(GetResult(reference))
+
+
+def reading_in_parts(monkeypatch, **limits):
+    monkeypatch.setattr(QueryCalls, "_whole_bytes", lambda _: 5_500)
+    return Cluster(**limits)
+
+
+@pytest.mark.parametrize(("size", "given"), [(4_000, 0), (6_000, 1)])
+@pytest.mark.parametrize("method", ["call", "call_now"])
+def test_a_lone_caller_gets_a_few_kilobytes_whole(monkeypatch, size, given, method):
+    cluster, results = reading_in_parts(monkeypatch), []
+    getattr(cluster.reader, method)(CODEC.encode("page", (size,)), results.append, None, 0, True)
+    cluster._end_burst(cluster.reader.port.address)
+    cluster.deliver(Query)
+    assert len(cluster.waiting(ResultReply)) == given
+    cluster.settle()
+    assert ([CODEC.decode("page", result) for result in results], cluster.new_entries) == ([b"a" * size], 0)
+
+
+def test_a_concurrent_read_asks_for_no_whole_result(monkeypatch):
+    cluster = reading_in_parts(monkeypatch)
+    cluster.read(4_000), cluster.read(4_001)
+    assert [flight.message.whole_bytes for flight in cluster.waiting(Query, to=0)] == [5_500, 0]
+
+
+def test_a_whole_result_obeys_max_result_bytes(monkeypatch):
+    cluster = reading_in_parts(monkeypatch, max_result_bytes=2_000)
+    read = cluster.read(4_000)
+    cluster.run(100 * MS)
+    with pytest.raises(ResultTooLarge):
+        cluster.page(read)
+
+
+def test_a_read_that_waits_for_a_dead_leader_is_repeated_when_the_new_view_is_announced():
+    cluster = Cluster()
+    read = cluster.read(10)
+    cluster.lose()
+    cluster.crash(0)
+    for follower in 1, 2:
+        cluster.send(0, follower, Ended())
+    cluster.run(5 * MS)
+    assert cluster.page(read) == b"a" * 10

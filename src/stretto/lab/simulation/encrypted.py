@@ -12,6 +12,7 @@ from collections import Counter, deque
 from random import Random
 from typing import TYPE_CHECKING
 
+from stretto.core.config import Limits
 from stretto.core.node import Address
 from stretto.core.roles import Role
 from stretto.lab.simulation.network import GROUP, Recorded
@@ -51,6 +52,10 @@ class EncryptedDelivery:
         channels.begin_burst()
         for sealed in channels.seal(node, frames):
             self.carry(source, destination, sealed, leaves_ns)
+
+    def bytes_in_parts(self, client: Address) -> int:
+        """What a real host would tell this client; see `stretto.replication.clients.query_client.PartsPort`."""
+        return self.process_of(client).channels.in_parts.allowed_bytes(ALL, Limits().max_datagram_bytes)
 
     def carry(self, origin: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
         """Pass these bytes to the network. An attacker may forge their `origin`."""

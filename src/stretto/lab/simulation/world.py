@@ -390,6 +390,10 @@ class Machine:
             if address != self.address:
                 self.send(replica, message)
 
+    def bytes_in_parts(self) -> int:
+        """See `stretto.replication.clients.query_client.PartsPort`."""
+        return 0 if self._world.post is None else self._world.post.bytes_in_parts(self.address)
+
     def set_timer(self, name: str, delay_ns: int) -> None:
         if not delay_ns:
             self._deadlines[name] = self._world.now_ns
