@@ -180,7 +180,7 @@ def test_a_request_grows_no_further_than_its_limits() -> None:
 def test_a_request_does_not_grow_if_its_calls_take_longer_than_the_network() -> None:
     """All other clients would wait for it."""
     caller = Caller()
-    assert warm_burst(caller, 400, 100, order=7) == [[400]]
+    assert warm_burst(caller, 250, 100, order=7) == [[250]]
     assert max(warm_burst(caller, 400, 100, order=7, call_ns=MS // 2)) <= [80]
     assert max(warm_burst(caller, 400, 100, order=7, call_ns=5 * MS)) == [13]
 

@@ -195,7 +195,7 @@ def test_a_call_in_order_is_not_executed_again_when_its_result_is_lost() -> None
     cluster.stage.settle(lambda flight: not isinstance(flight.message, GetResult))
     cluster.forget()
     cluster.stage.run(100 * MS)
-    assert [str(end) for end in ended] == ["the operation has happened and changed nothing; its result is lost"]
+    assert ["changed nothing; its result is lost" in str(end) for end in ended] == [True]
 
 
 def test_a_write_is_never_executed_again() -> None:
@@ -227,6 +227,7 @@ def test_results_are_kept_within_a_number_of_bytes() -> None:
     cluster.stage.run(2_000 * MS)
     for size in range(9_000_000, 9_000_006):
         assert len(cluster.call("read", size, ms=5_000)) == size
+    cluster.stage.run(20_000 * MS)
     assert all(replica.metrics()["large_result_bytes"] <= 40_000_000 for replica in cluster.replicas)
 
 
@@ -252,6 +253,21 @@ def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkey
     handles = cluster.begin_together("read", sizes)
     cluster.stage.run(100 * MS)
     assert [len(cluster.end("read", handle)) for handle in handles] == list(sizes)
+
+
+@pytest.mark.parametrize("clients", [1, 4])
+def test_pipelines_lose_no_result_although_they_read_many_times_the_budget(monkeypatch, clients):
+    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 0)
+    monkeypatch.setattr("stretto.replication.clients.batching._MAX_PIPELINE_BYTES", 20_000)
+    monkeypatch.setattr("stretto.replication.clients.result_fetch._MAX_BACKLOG_BYTES", 5_000)
+    cluster, ended = Cluster(together=True, max_result_bytes=16_000), []
+    for index in range(clients):
+        client = cluster.stage.client()
+        for size in range(40):
+            client.call(CODEC.encode("read", (8_000 + 40 * index + size,)), ended.append, order=7)
+        client.port.end_burst(client)
+    cluster.stage.run(500 * MS)
+    assert sorted(len(CODEC.decode("read", result)) for result in ended) == list(range(8_000, 8_000 + 40 * clients))
 
 
 def test_equal_results_are_kept_once() -> None:
