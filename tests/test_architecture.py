@@ -227,7 +227,7 @@ def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
     speculating = ["SpeculatingReplica", "PeerReplica"]
     between = {"unreplicated": [], "speculative": speculating, "adaptive": speculating}.get(name, ["PeerReplica"])
     replica = protocol(name).replica
-    made = replica.func if isinstance(replica, partial) else replica
+    made = (replica.func if isinstance(replica, partial) else replica).load()
     assert [base.__name__ for base in made.__mro__[1:]] == [*between, "Replica", "ABC", "object"]
 
 
@@ -304,3 +304,14 @@ def test_the_document_names_every_package_and_module_once() -> None:
 def test_the_document_names_files_that_exist() -> None:
     named = re.findall(r"`([\w/]+(?:/|\.py))`", DOCUMENT)
     assert [name for name in named if not (SOURCE / "stretto" / name).exists() and not (ROOT / name).exists()] == []
+
+
+@pytest.mark.processes
+def test_a_client_imports_no_replica():
+    program = (
+        "import sys, stretto.connecting, stretto.client.native; from stretto import catalog;"
+        "[catalog.protocol(name) for name in catalog.protocol_names()]; print(*sys.modules)"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    of_replicas = (".replica", ".replication.recovery", ".replication.views", ".replication.part", ".datadir.disk", ".client.embedded")
+    assert [name for name in modules if name.startswith("stretto.") and any(f"{part}." in f"{name}." for part in of_replicas)] == []

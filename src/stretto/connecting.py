@@ -1,6 +1,6 @@
 """`connect` and `connect_async`: choose the kind of connection for their argument.
 
-A native connection needs Linux, so it is imported only when it is chosen.
+Each kind is imported only when it is chosen. That shortens a program's start, and a native connection needs Linux.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec.structs import replace
 
@@ -16,8 +16,6 @@ from stretto import catalog
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import ServiceLoader, with_codec
 from stretto.client.cluster import Cluster
-from stretto.client.embedded.cluster import EmbeddedCluster
-from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
 from stretto.client.misuse import refuse_green_threads
 from stretto.core.cluster_url import CLUSTER_VARIABLE, is_gateway_url, is_url, parse_url
 from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
@@ -27,10 +25,13 @@ from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
 
 if TYPE_CHECKING:
+    from stretto.client.embedded.cluster import EmbeddedCluster
     from stretto.client.http.blocking import HttpConnection
     from stretto.client.seed_thread import UrlOptions
 
-Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
+    Target: TypeAlias = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
+
+_REMOTE = ClusterConfig, str, os.PathLike
 
 
 def connect(config: Target | None = None, *, request_timeout_ms: float | None = None, keys: str | Path | None = None) -> Cluster:
@@ -52,7 +53,9 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     """
     if config is None:
         config = _from_environment()
-    if isinstance(config, type | Service | EmbeddedCluster):
+    if not isinstance(config, _REMOTE):
+        from stretto.client.embedded.connections import EmbeddedConnection
+
         embedded = _embedded(config, request_timeout_ms)
         cluster = Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
         return with_codec(cluster, embedded.replica.inspector.codec)
@@ -75,7 +78,9 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
     """
     if config is None:
         config = _from_environment()
-    if isinstance(config, type | Service | EmbeddedCluster):
+    if not isinstance(config, _REMOTE):
+        from stretto.client.embedded.connections import AsyncEmbeddedConnection
+
         embedded = _embedded(config, request_timeout_ms)
         cluster = AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
         return with_codec(cluster, embedded.replica.inspector.codec)
@@ -119,6 +124,8 @@ def _url_options(url: str, request_timeout_ms: float | None, keys: str | Path | 
 
 
 def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float | None) -> EmbeddedCluster:
+    from stretto.client.embedded.cluster import EmbeddedCluster
+
     if request_timeout_ms is not None:
         timeout_in_ns(request_timeout_ms)  # has no effect here, but a test should reject what production rejects
     return target if isinstance(target, EmbeddedCluster) else EmbeddedCluster(target)

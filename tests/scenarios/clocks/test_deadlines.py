@@ -15,8 +15,8 @@ from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.adaptive.messages import Conflict, Late
 from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.speculative import SPECULATIVE
+from stretto.replication.clients.deadline_bound import Bound
 from stretto.replication.clients.session_client import SessionClient
-from stretto.replication.clocks.deadline_order import Bound
 from stretto.replication.messages import DatedRequest, Delay, GetLog, Heartbeat, Prepare, Request
 from stretto.replication.replica import Replica
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage

@@ -12,7 +12,7 @@ from stretto.core.config import Limits
 from stretto.core.node import Client
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.fastpaxos import FASTPAXOS
-from stretto.protocols.fastpaxos.fast_path import Accepted
+from stretto.protocols.fastpaxos.messages import Accepted
 from stretto.protocols.fastpaxos.replica import FastPaxosReplica
 from stretto.replication.group import Status
 from stretto.replication.messages import CheckpointChunk, DoViewChange, Entries, Forward, Prepare, PrepareOk, Reply, Request

@@ -234,7 +234,7 @@ def test_results_are_kept_within_a_number_of_bytes() -> None:
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize(("calls", "answered"), [(10, 10), (20, 16)])
 def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkeypatch, name, calls, answered):
-    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 0)
+    monkeypatch.setattr("stretto.replication.reads.sizes._KEPT_BYTES", 0)
     monkeypatch.setattr("stretto.replication.reads.large_results._BURST_NS", 300 * MS)
     cluster = Cluster(name, max_result_bytes=10_100)
     handles = [cluster.begin("take", 10_000) for _ in range(calls)]
@@ -246,7 +246,7 @@ def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkey
 
 @pytest.mark.thorough
 def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkeypatch):
-    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 160_000)
+    monkeypatch.setattr("stretto.replication.reads.sizes._KEPT_BYTES", 160_000)
     monkeypatch.setattr("stretto.replication.clients.result_fetch._WINDOW_BYTES", 20_000)
     cluster = Cluster("multipaxos", together=True, max_result_bytes=20_000)
     sizes = range(3_000, 3_250)
@@ -257,7 +257,7 @@ def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkey
 
 @pytest.mark.parametrize("clients", [1, 4])
 def test_pipelines_lose_no_result_although_they_read_many_times_the_budget(monkeypatch, clients):
-    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 0)
+    monkeypatch.setattr("stretto.replication.reads.sizes._KEPT_BYTES", 0)
     monkeypatch.setattr("stretto.replication.clients.batching._MAX_PIPELINE_BYTES", 20_000)
     monkeypatch.setattr("stretto.replication.clients.result_fetch._MAX_BACKLOG_BYTES", 5_000)
     cluster, ended = Cluster(together=True, max_result_bytes=16_000), []

@@ -14,7 +14,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.fastpaxos import FASTPAXOS
-from stretto.protocols.fastpaxos.fast_path import Accepted
+from stretto.protocols.fastpaxos.messages import Accepted
 from stretto.protocols.fastpaxos.replica import FastPaxosReplica
 from stretto.replication.group import Status
 from stretto.replication.leader import log_replication

@@ -2,11 +2,17 @@
 
 The fast path is that of Ports et al., NSDI 2015; the slow path resembles that of Nezha (Geng et al., VLDB 2023)."""
 
-from stretto.core.protocol import ProtocolDefinition
+from stretto.core.protocol import Deferred, ProtocolDefinition, ReplicaFactory
 from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import MESSAGES
-from stretto.protocols.adaptive.replica import AdaptiveReplica
-from stretto.replication.reconfig.observer import OBSERVER
+from stretto.replication.reconfig.observer_definition import OBSERVER
 from stretto.replication.records import RECORDS
 
-ADAPTIVE = ProtocolDefinition("adaptive", MESSAGES, RECORDS, AdaptiveReplica, AdaptiveClient, observer=OBSERVER, has_deadlines=True)
+
+def _replica() -> ReplicaFactory:
+    from stretto.protocols.adaptive.replica import AdaptiveReplica
+
+    return AdaptiveReplica
+
+
+ADAPTIVE = ProtocolDefinition("adaptive", MESSAGES, RECORDS, Deferred(_replica), AdaptiveClient, observer=OBSERVER, has_deadlines=True)

@@ -6,19 +6,25 @@ after three message delays.
 
 from functools import partial
 
-from stretto.core.protocol import ProtocolDefinition
-from stretto.protocols.fastpaxos.fast_path import Accepted
-from stretto.protocols.fastpaxos.replica import FastPaxosReplica
+from stretto.core.protocol import Deferred, ProtocolDefinition, ReplicaFactory
+from stretto.protocols.fastpaxos.messages import Accepted
 from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import LEADER_LOG_MESSAGES, PEER_MESSAGES, Reply, Request
-from stretto.replication.reconfig.observer import OBSERVER
+from stretto.replication.reconfig.observer_definition import OBSERVER
 from stretto.replication.records import RECORDS
+
+
+def _replica() -> ReplicaFactory:
+    from stretto.protocols.fastpaxos.replica import FastPaxosReplica
+
+    return FastPaxosReplica
+
 
 FASTPAXOS = ProtocolDefinition(
     "fastpaxos",
     (Request, Reply, *PEER_MESSAGES, *LEADER_LOG_MESSAGES, Accepted),
     RECORDS,
-    FastPaxosReplica,
+    Deferred(_replica),
     partial(LeaderClient, to_all=True),
     observer=OBSERVER,
 )

@@ -11,21 +11,13 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.core.node import Address
+from stretto.protocols.fastpaxos.messages import Accepted
 from stretto.replication.leader.log_replication import LeaderLog
-from stretto.replication.messages import Position, ViewMessage
 from stretto.replication.part import Part, Shared
 from stretto.replication.quorums import reached_by
 from stretto.replication.recovery.divergence import OutcomeComparison
 from stretto.replication.rto import Backoff
 from stretto.replication.views.failure_detector import FailureDetector
-
-
-class Accepted(ViewMessage, frozen=True, array_like=True, tag=32, gc=False):
-    """A follower to the leader, for each request that it appends: my log has this hash and this outcome at `position`."""
-
-    position: Position
-    hash: bytes
-    outcome: int
 
 
 class FastPath(Part):

@@ -21,7 +21,8 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
-from stretto.protocols.fastpaxos.fast_path import Accepted, FastPath
+from stretto.protocols.fastpaxos.fast_path import FastPath
+from stretto.protocols.fastpaxos.messages import Accepted
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, in_view
 from stretto.replication.leader.log_replication import LeaderLog, LogEvents
 from stretto.replication.messages import DoViewChange, Reply, Request, Results

@@ -6,16 +6,22 @@ A leader orders the operations, and each completes after four message delays. `m
 from functools import partial
 
 from stretto.core.node import Message
-from stretto.core.protocol import ProtocolDefinition
-from stretto.protocols.multipaxos.replica import MultiPaxosReplica
+from stretto.core.protocol import Deferred, ProtocolDefinition, ReplicaFactory
 from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import LEADER_LOG_MESSAGES, PEER_MESSAGES, Reply, Request
-from stretto.replication.reconfig.observer import OBSERVER
+from stretto.replication.reconfig.observer_definition import OBSERVER
 from stretto.replication.records import RECORDS
+
+
+def _replica() -> ReplicaFactory:
+    from stretto.protocols.multipaxos.replica import MultiPaxosReplica
+
+    return MultiPaxosReplica
+
 
 _MESSAGES: tuple[type[Message], ...] = (Request, Reply, *PEER_MESSAGES, *LEADER_LOG_MESSAGES)
 
-MULTIPAXOS = ProtocolDefinition("multipaxos", _MESSAGES, RECORDS, MultiPaxosReplica, LeaderClient, observer=OBSERVER)
+MULTIPAXOS = ProtocolDefinition("multipaxos", _MESSAGES, RECORDS, Deferred(_replica), LeaderClient, observer=OBSERVER)
 MULTIPAXOS_BATCHED = ProtocolDefinition(
-    "multipaxos-batched", _MESSAGES, RECORDS, partial(MultiPaxosReplica, batched=True), LeaderClient, observer=OBSERVER
+    "multipaxos-batched", _MESSAGES, RECORDS, partial(Deferred(_replica), batched=True), LeaderClient, observer=OBSERVER
 )

@@ -1,7 +1,6 @@
 """One server with at-most-once sessions and without fault tolerance, as a bound: no protocol has less latency or more throughput."""
 
-from stretto.core.protocol import ProtocolDefinition
-from stretto.protocols.unreplicated.replica import Server
+from stretto.core.protocol import Deferred, ProtocolDefinition, ReplicaFactory
 from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import (
     COMMON_MESSAGES,
@@ -21,9 +20,21 @@ from stretto.replication.messages import (
 )
 from stretto.replication.records import RECORDS
 
+
+def _replica() -> ReplicaFactory:
+    from stretto.protocols.unreplicated.replica import Server
+
+    return Server
+
+
 _OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetNonce, NonceReply, Upgrade, UpgradeReply, ReadData, DataReply)
 """The messages of `stretto backup`, `stretto data` and `stretto upgrade`."""
 
 UNREPLICATED = ProtocolDefinition(
-    "unreplicated", (Request, Reply, WrongCluster, *COMMON_MESSAGES, *_OF_OPERATORS), RECORDS, Server, LeaderClient, max_replicas=1
+    "unreplicated",
+    (Request, Reply, WrongCluster, *COMMON_MESSAGES, *_OF_OPERATORS),
+    RECORDS,
+    Deferred(_replica),
+    LeaderClient,
+    max_replicas=1,
 )

@@ -6,6 +6,9 @@ from typing import Any, TypeAlias
 
 from stretto.replication.messages import TimeReply
 
+INTERVAL_NS = 1_000_000_000
+"""The nanoseconds between two requests for the replicas' clocks."""
+
 FRESH_NS = 3_000_000_000
 """The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
 

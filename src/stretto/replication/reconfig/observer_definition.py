@@ -1,0 +1,14 @@
+"""What a protocol's definition says of observers. It stands apart from `observer`, which clients need not import."""
+
+from stretto.core.protocol import Deferred, ObserverDefinition, ObserverFactory
+from stretto.replication.messages import OBSERVER_MESSAGES
+
+
+def _observe() -> ObserverFactory:
+    from stretto.replication.reconfig.observer import observe
+
+    return observe
+
+
+OBSERVER = ObserverDefinition(OBSERVER_MESSAGES, Deferred(_observe))
+"""The observers of every protocol whose members can change."""
