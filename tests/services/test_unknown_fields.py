@@ -12,8 +12,10 @@ import pytest
 
 from stretto import Cell, NotActive, Service, combine, operation
 from stretto.client.calls import Calls
+from stretto.core.cluster_version import Since
 from stretto.core.state_machine import FAILURE, encode
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.stamps import Stamper
 
 LACKING = "(?i)the replicas lack the field 'quantity' of Order in an argument of place.*restart them"
 
@@ -306,6 +308,23 @@ def test_a_client_without_a_configured_class_calls_as_the_whole_if_it_has_import
     part = shop(dataclass_of())
     whole = combine(part, Other, version=version)
     assert Calls(lambda: None)._method(part.place) is whole.__stretto_methods__["place"]
+
+
+def test_a_dict_for_a_union_with_any_gets_no_stamp():
+    service = shop(dataclass_of() | Any)
+    assert b"@caller" not in ServiceCodec(service).encode("place", (1, {"theme": "dark"}))
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_replicas_take_the_stamp_out_of_a_union_with_any(is_edited):
+    """A caller of release 0.7 stamps such a dict as if it were the record."""
+    service, caller = shop(dataclass_of() | Any), shop((dataclass_of(quantity=1) if is_edited else dataclass_of()) | Any)
+    method, codec = caller.__stretto_methods__["place"], ServiceCodec(service)
+    sent = Stamper(method.legacy_records, method.call_type, (), method.origin).add(method.encode((1, {"theme": "dark"}), {}))
+    machine = newest(service)
+    assert codec.decode("place", machine.execute(sent, 1, 0)[0]) == call(machine, service, {"theme": "dark"})
+    machine.set_cluster_version(Since.NO_RECORDS_IN_ANY - 1)
+    assert (b"the replicas lack" if is_edited else b"@caller") in machine.execute(sent, 1, 0)[0]
 
 
 def recorded_calls():

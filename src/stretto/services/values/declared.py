@@ -288,17 +288,18 @@ def _is_mutable(info: inspect.Type) -> bool:
     return not isinstance(info, (*_ATOMS, *composites, *_UNORDERED, *_UNKNOWN))
 
 
-def parts_of(info: inspect.Type) -> Iterator[inspect.Type]:
-    """The type and all types that it is composed of, each record once. Models are expanded."""
-    return (part for _, part in _named_parts(info))
+def parts_of(info: inspect.Type, *, all_mappings: bool = False) -> Iterator[inspect.Type]:
+    """The type and all types that it is composed of, each record once. Models are expanded.
+
+    Only with `all_mappings` does it enter a `frozendict`. Without, it decides which types are accepted and how their values are encoded,
+    and stored logs rely on both.
+    """
+    return (part for _, part in _named_parts(info, all_mappings=all_mappings))
 
 
 def records_in(info: inspect.Type) -> list[Any]:
-    """The records within a type, also inside a `frozendict`.
-
-    `parts_of` must not enter one: it decides which types are accepted and how their values are encoded, and stored logs rely on both.
-    """
-    return [part for _, part in _named_parts(info, all_mappings=True) if hasattr(part, "fields")]
+    """The records within a type, also inside a `frozendict`."""
+    return [part for part in parts_of(info, all_mappings=True) if hasattr(part, "fields")]
 
 
 def _named_parts(info: inspect.Type, *, expand_models: bool = True, all_mappings: bool = False) -> Iterator[tuple[str, inspect.Type]]:

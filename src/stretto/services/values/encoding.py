@@ -10,9 +10,10 @@ from typing import Any
 
 import msgspec
 
+from stretto.core.cluster_version import Since
 from stretto.services.values.dates import date_base, date_hook
 from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
-from stretto.services.values.records import keyed_parts, mappings
+from stretto.services.values.records import is_in_force, keyed_parts, mappings
 
 SCALARS: frozenset[type] = frozenset((bool, int, str, bytes, float, type(None)))
 _NATIVE_IN_RESULTS = (bytes, date_base(datetime))
@@ -63,10 +64,10 @@ def _has_sets(value: Any) -> bool:
 
 
 def _parts(value: Any) -> dict[Any, Any]:
-    """As `keyed_parts`, with the names that a struct's fields have in its encoding. An attrs object has none."""
+    """As `keyed_parts`, with the names that a struct's fields have in its encoding."""
     if isinstance(value, msgspec.Struct):
         return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
-    return {} if hasattr(value, "__attrs_attrs__") else keyed_parts(value)
+    return {} if hasattr(value, "__attrs_attrs__") and not is_in_force(Since.EXACT_RESULTS) else keyed_parts(value)
 
 
 def encode_with_any(

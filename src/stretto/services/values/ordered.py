@@ -17,7 +17,7 @@ import msgspec
 from stretto.services.values.dates import date_hook
 from stretto.services.values.encoding import SCALARS, encode_event
 from stretto.services.values.models import dump_hook, enc_hook
-from stretto.services.values.records import assign, field_names
+from stretto.services.values.records import ALL_MAPPINGS, assign, field_names, mappings
 
 
 def keeps_order(service_class: Any) -> bool:
@@ -78,7 +78,7 @@ def _reader(kind: Any) -> Callable[[Any], Collection[Any]] | None:
     """The function that gives the items or fields of a class's instances; None if these must be copied."""
     if kind is dict:
         return dict.values
-    if issubclass(kind, dict | set | frozenset):
+    if issubclass(kind, (*ALL_MAPPINGS, set, frozenset)):
         return None
     if issubclass(kind, list | tuple):
         return tuple
@@ -89,7 +89,7 @@ def _reader(kind: Any) -> Callable[[Any], Collection[Any]] | None:
 def _plain_copy(value: Any) -> Any:
     if type(value) in SCALARS:
         return value
-    if isinstance(value, dict):
+    if isinstance(value, mappings()):
         return {key: _plain_copy(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [_plain_copy(item) for item in value]

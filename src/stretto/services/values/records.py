@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import builtins
 import dataclasses
 from functools import cache
 from typing import Any
 
 import msgspec
 
+from stretto.core.cluster_version import CLUSTER_VERSION, Since
+from stretto.services.values.dates import hook_version
 from stretto.services.values.models import is_model
 
-_ALL_MAPPINGS: tuple[Any, ...] = (dict,)
+ALL_MAPPINGS = (dict, getattr(builtins, "frozendict", dict))
+
+
+def is_in_force(since: int) -> bool:
+    """Whether a rule of `Since` holds for the service that runs now. A caller follows the newest rules."""
+    return hook_version.get(CLUSTER_VERSION) >= since
 
 
 def mappings() -> tuple[type[dict[Any, Any]], ...]:
     """The classes that count as dicts in a search. The `frozendict` of Python 3.15 is no subclass of `dict`."""
-    return _ALL_MAPPINGS
+    return ALL_MAPPINGS if is_in_force(Since.FROZENDICTS) else (dict,)
 
 
 @cache

@@ -102,7 +102,7 @@ def _field_reader(names: Iterable[str]) -> Reader:
     scalars = [f"scalar_{index}" for index in range(len(fields))]
     steps = (_FIELD.format(field=field, scalar=scalar) for field, scalar in zip(fields, scalars, strict=True))
     defined: dict[str, Reader] = {}
-    exec(_FIELD_READER.format(scalars=" = ".join(scalars), fields="".join(steps)), {"SCALARS": SCALARS}, defined)
+    exec(_FIELD_READER.format(scalars=" = ".join(scalars), fields="".join(steps)), {"__name__": __name__, "SCALARS": SCALARS}, defined)
     return defined["read"]
 
 
