@@ -16,20 +16,38 @@ from stretto.core.errors import ConfigurationError
 logger = logging.getLogger("stretto.client")
 
 
-def refuse_green_threads(*, needs_thread: bool = True) -> None:
-    """Raise ConfigurationError if monkey patches have taken what a native connection needs: epoll, and a real thread to wait in it."""
+def has_green_threads() -> bool:
+    """Whether the monkey patches of gevent or eventlet have replaced threads with greenlets."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    if gevent is None and eventlet is None:
-        return
-    lacks_epoll = not hasattr(select, "epoll")
+    return bool((gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")))
+
+
+def lacks_native_io() -> bool:
+    """Whether monkey patches have taken what a replica and a native connection need: epoll, and real threads."""
+    return not hasattr(select, "epoll") or has_green_threads()
+
+
+def refuse_green_threads(*, needs_thread: bool = True) -> None:
+    """Raise ConfigurationError if a native connection would lack epoll, or a real thread to wait in it."""
     if needs_thread:
-        fails = lacks_epoll or (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread"))
+        _refuse_uwsgi_master()
+        fails = lacks_native_io()
     else:  # in the program's own event loop, only this import needs epoll
-        fails = lacks_epoll and "stretto.runtime.system.loop" not in sys.modules
+        fails = not hasattr(select, "epoll") and "stretto.runtime.system.loop" not in sys.modules
     if fails:
         raise ConfigurationError(
             "a native connection does not work under the monkey patches of gevent or eventlet; use the HTTP gateway:"
             " run `stretto gateway`, and connect to its URL, http://HOST:PORT"
+        )
+
+
+def _refuse_uwsgi_master() -> None:
+    """Without threads, the master never releases the GIL. A worker that it forks while a thread waits for the GIL hangs."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not getattr(uwsgi, "has_threads", True) and uwsgi.worker_id() == 0:
+        raise ConfigurationError(
+            "a connection in uWSGI's master would hang its workers, since threads are off; start uWSGI with --enable-threads, or connect"
+            " at the first request"
         )
 
 
