@@ -83,3 +83,49 @@ def test_each_kind_of_call_is_a_span_over_http(start_python, processes, tmp_path
     processes(config)
     with running_gateway(config, tmp_path) as gateway:
         check_spans(start_python("-c", PROGRAM, gateway.url))
+
+
+BACKGROUND_PROGRAM = """
+import asyncio, json, time
+import stretto
+from stretto.batteries import Locks, Queues, hold, hold_async, watch, watch_async, work, work_async
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+provider, exporter = TracerProvider(), InMemorySpanExporter()
+provider.add_span_processor(SimpleSpanProcessor(exporter))
+trace.set_tracer_provider(provider)
+
+class Both(Locks, Queues):
+    def __init__(self):
+        Locks.__init__(self)
+        Queues.__init__(self)
+
+async def main():
+    async with stretto.connect_async(Both) as cluster, work_async(cluster, "q", print), hold_async(cluster, "a", ttl=0.6):
+        async for _ in watch_async(cluster, Locks.lock_holders, "a"):
+            await asyncio.sleep(0.4)
+            await cluster.call(Queues.count_jobs, "q")
+            break
+
+asyncio.run(main())
+with stretto.connect(Both) as cluster, work(cluster, "q", print):
+    with hold(cluster, "a", ttl=0.6):
+        for _ in watch(cluster, Locks.lock_holders, "a"):
+            time.sleep(0.4)
+            cluster.call(Queues.count_jobs, "q")
+            break
+    with trace.get_tracer("test").start_as_current_span("request"), hold(cluster, "b"):
+        pass
+print(json.dumps([(span.name, span.parent is None) for span in exporter.get_finished_spans()]))
+"""
+
+
+def test_polls_renewals_and_watches_begin_no_traces(start_python):
+    output, errors = start_python("-c", BACKGROUND_PROGRAM).communicate(timeout=120)
+    assert output, errors
+    spans = json.loads(output)
+    assert [name for name, is_root in spans if is_root] == ["Both/count_jobs", "Both/release_lock"] * 2 + ["request"]
+    assert [name for name, is_root in spans if not is_root] == ["Both/acquire_lock", "Both/release_lock"]

@@ -13,6 +13,7 @@ from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, AsyncSubscription, Event, Interest, Subscription
 from stretto.client.timeouts import BOOT_CLOCK, at_most, clock_gettime
+from stretto.client.tracing import NoNewTraces
 from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, OutcomeUnknown
 
 T = TypeVar("T")
@@ -175,7 +176,8 @@ class Wait(_Wait[Subscription]):
                 if self._needs_probe:
                     cluster.execute(b"")
                 self._begin_attempt()
-                return self._on_result(*call())
+                with NoNewTraces():
+                    return self._on_result(*call())
             except OutcomeUnknown as error:
                 self._on_failure(error)
 
@@ -206,7 +208,8 @@ class AsyncWait(_Wait[AsyncSubscription]):
                 if self._needs_probe:
                     await cluster.execute(b"")
                 self._begin_attempt()
-                return self._on_result(*await call())
+                with NoNewTraces():
+                    return self._on_result(*await call())
             except OutcomeUnknown as error:
                 self._on_failure(error)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from concurrent.futures import CancelledError, Future
+from contextvars import ContextVar
 from functools import cache
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,21 @@ if TYPE_CHECKING:
     from opentelemetry.trace import Span, Tracer
 
 API_MODULE = "opentelemetry.trace"
+
+_may_begin_trace = ContextVar("may_begin_trace", default=True)
+
+
+class NoNewTraces:
+    """A call in this block has a span only within another span. Polls and renewals repeat for ever, and each would be a trace."""
+
+    __slots__ = ("_previous",)
+
+    def __enter__(self) -> None:
+        self._previous = _may_begin_trace.get()
+        _may_begin_trace.set(False)
+
+    def __exit__(self, *exception: object) -> None:
+        _may_begin_trace.set(self._previous)  # `reset` would raise if an abandoned coroutine is collected in another context
 
 
 class CallSpan:
@@ -51,9 +67,11 @@ def _tracer() -> Tracer:
 
 
 def _start(name: str) -> Span | None:
-    """None without an SDK, or if that does not sample the span."""
-    from opentelemetry.trace import SpanKind
+    """None without an SDK, or if that does not sample the span. See also `NoNewTraces`."""
+    from opentelemetry.trace import SpanKind, get_current_span
 
+    if not (_may_begin_trace.get() or get_current_span().get_span_context().is_valid):
+        return None
     span = _tracer().start_span(name, kind=SpanKind.CLIENT, attributes={"rpc.system.name": "stretto", "rpc.method": name})
     return span if span.is_recording() else None
 
