@@ -6,6 +6,8 @@ import enum
 import pickle
 import subprocess
 import sys
+from contextlib import nullcontext
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -152,3 +154,32 @@ def test_native_connection_under_monkey_patches_names_the_gateway(tmp_path, prog
         [sys.executable, "-c", f"import os, stretto\n{program}"], cwd=tmp_path, capture_output=True, text=True, timeout=60
     )
     assert "use the HTTP gateway" in done.stderr
+
+
+@pytest.mark.processes
+def test_work_async_refuses_green_threads():
+    program = """
+from gevent import monkey; monkey.patch_all()
+import asyncio, stretto
+from stretto.batteries import Queues, work_async
+asyncio.run(work_async(stretto.connect_async(Queues), "q", print).__aenter__())
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
+    assert "work_async cannot renew leases under the monkey patches" in done.stderr
+
+
+@pytest.mark.processes
+def test_replica_refuses_a_service_that_applies_monkey_patches(tmp_path):
+    (tmp_path / "green.py").write_text("import gevent.monkey; gevent.monkey.patch_all(); from stretto.apps.kv import KeyValueStore")
+    (tmp_path / "cluster.toml").write_text(local_config(1, protocol="adaptive", service="green:KeyValueStore").to_toml())
+    command = [sys.executable, "-m", "stretto", "replica", "--index=0"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 2
+    assert "importing green:KeyValueStore applies the monkey patches" in done.stderr
+
+
+@pytest.mark.parametrize(("has_threads", "worker", "is_refused"), [(0, 0, True), (1, 0, False), (0, 1, False)])
+def test_only_a_uwsgi_master_without_threads_refuses_a_connection(monkeypatch, has_threads, worker, is_refused):
+    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(has_threads=has_threads, worker_id=lambda: worker))
+    with pytest.raises(stretto.ConfigurationError, match="--enable-threads") if is_refused else nullcontext():
+        stretto.connect(local_config(1, protocol="adaptive")).close()

@@ -5,7 +5,7 @@
 
 A handler may raise anything, block, hang or leave state behind. So nothing that must go on shares its thread or task:
 
-- The `dispatcher` takes jobs, and gives each `attempt` a new thread or task.
+- The `dispatcher` takes jobs, and runs each `attempt` in another thread or task.
 - The `keeper`, always a thread, renews all leases, and returns the job of a handler that exceeds its timeout.
 - Both share the `slots`, which decide whether another handler may start.
 
@@ -30,6 +30,8 @@ from stretto.batteries.workers.tasks import TaskExecutor
 from stretto.batteries.workers.threads import ThreadExecutor
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
+from stretto.client.misuse import has_green_threads
+from stretto.core.errors import ConfigurationError
 
 
 @async_block
@@ -40,13 +42,16 @@ async def work_async(
 
     A job is done when its handler returns. One that raises, or that is cancelled after `timeout` seconds, is logged and repeated for ever,
     after growing pauses. After ten attempts its job is in the dead queue, of which `stretto status` warns. Dead jobs get at most half of
-    `limit`, but at least one. As from any task, SystemExit and KeyboardInterrupt end the event loop.
+    `limit`, but at least one. As from any task, SystemExit and KeyboardInterrupt end the event loop. Each job begins without context
+    variables, and so outside any trace.
 
     The worker outlasts outages and restores; only closing the client stops it early. The end of the block starts no more handlers, and
     waits for the running ones. If the block raises or is cancelled, it cancels them and returns their jobs.
     """
     if isinstance(cluster, Cluster):  # type: ignore[unreachable]
         raise TypeError("work_async needs a cluster from connect_async; use work with one from connect")
+    if has_green_threads():  # the keeper's event loop cannot share a thread with the program's
+        raise ConfigurationError("work_async cannot renew leases under the monkey patches of gevent or eventlet; use work and connect")
     name = _check_arguments(queue, handler, limit, timeout)
     slots, executor = Slots(limit), TaskExecutor(cluster)
     try:
@@ -63,7 +68,7 @@ async def work_async(
 
 @block
 def work(cluster: Cluster, queue: str, handler: Callable[[Job], object], *, limit: int = 1, timeout: float = 30.0) -> Iterator[None]:
-    """`work_async` with a new thread for each job: `with work(cluster, "mail", send)`.
+    """`work_async` with threads: `with work(cluster, "mail", send)`. They are reused, so thread-locals outlive a job.
 
     A thread cannot be cancelled. One that exceeds `timeout` loses its job, but still finishes it if it returns. Up to eight such threads
     do not count towards `limit`. The end of the block waits for `timeout` and ten more seconds at most.

@@ -1,4 +1,4 @@
-"""Takes jobs, runs each attempt in a new thread or task, and reports how its handler has ended."""
+"""Takes jobs, runs each attempt in a thread or task, and reports how its handler has ended."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from asyncio import CancelledError
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from math import inf
 from time import monotonic
 
@@ -26,7 +25,7 @@ _MAX_UNCOUNTED = 256
 
 
 class Dispatcher:
-    """Only `run` fills a free slot. An attempt that ends passes its own slot on to the next job, so a backlog is taken concurrently.
+    """Only `run` fills a free slot. An attempt that ends passes its slot and thread on, so a backlog is taken concurrently.
 
     A worker that took a job without a free slot would keep it from the other workers. So a full one does not wait for jobs.
     """
@@ -57,19 +56,36 @@ class Dispatcher:
                 logger.warning("cannot take a job of the queue %r, will retry: %s: %s", self._queue, type(error).__name__, error)
                 await executor.sleep(_POLL_S)
 
-    async def _start_next(self, dead_first: bool = False) -> tuple[bool, float]:
+    async def _start_next(self) -> tuple[bool, float]:
         """Start a job of either queue. Returns whether polling is over, and otherwise also the seconds until the next call."""
+        attempt, pause_s = await self._take_either()
+        if attempt is not None:
+            self._start(attempt)
+        return attempt is not None or not self._slots.admits_jobs, pause_s
+
+    def _start(self, attempt: Attempt) -> None:
+        """Run an attempt and its successors in one thread or task."""
+
+        async def run() -> None:
+            nonlocal attempt
+            while (successor := await self._run_attempt(attempt)) is not None:
+                self._on_end(attempt)
+                attempt = successor
+
+        self._executor.spawn(run(), lambda: self._on_end(attempt))
+
+    async def _take_either(self, dead_first: bool = False) -> tuple[Attempt | None, float]:
+        """Take a job of either queue into a slot. Without one, also returns the seconds after which there may be one."""
         pause_s = _POLL_S
         for take in (self._take_dead, self._take) if dead_first else (self._take, self._take_dead):
             if not self._slots.admits_jobs:
-                return True, 0
+                break
             attempt, retry_s = await take()
             if attempt is not None:
                 self._slots.occupy(attempt)
-                self._executor.spawn(self._run_attempt(attempt), partial(self._on_end, attempt))
-                return True, 0
+                return attempt, 0
             pause_s = min(pause_s, retry_s)
-        return False, pause_s
+        return None, pause_s
 
     async def _take(self) -> tuple[Attempt | None, float]:
         return await self._executor.take(self._queue, LEASE_S)
@@ -86,7 +102,8 @@ class Dispatcher:
                 self._dead_due_s = monotonic() + _POLL_S / 2  # surely before the next poll
                 self._slots.cancel_reservation()
 
-    async def _run_attempt(self, attempt: Attempt) -> None:
+    async def _run_attempt(self, attempt: Attempt) -> Attempt | None:
+        """Returns its successor, if there is a job for one."""
         slots = self._slots
         if slots.is_closed or slots.runs_already(attempt):
             await self._return(attempt)
@@ -100,9 +117,11 @@ class Dispatcher:
             has_lease = slots.release(attempt)
             await (self._on_success(attempt) if error is None else self._on_failure(attempt, has_lease, error))
             if not has_lease:  # its slot is another's by now
-                return
+                return None
         with suppress(Exception):  # `run` meets the same error, and logs it
-            await self._start_next(dead_first=not attempt.is_dead)  # so neither queue starves the other
+            successor, _ = await self._take_either(dead_first=not attempt.is_dead)  # so neither queue starves the other
+            return successor
+        return None
 
     async def _return(self, attempt: Attempt) -> None:
         if self._slots.release(attempt):

@@ -23,7 +23,7 @@ class Executor(Protocol):
         """Give the keeper its thread. All that it spawns stays apart from the program's event loop."""
 
     def spawn(self, steps: Steps, on_end: Callable[[], None] = ..., *, is_interruptible: bool = False) -> None:
-        """Start a thread or task. `on_end` is called even if it never runs. Raises RuntimeError if no thread can start.
+        """Run `steps` in a thread or task. `on_end` is called even if they never run. Raises RuntimeError if no thread can start.
 
         The end of the worker's block interrupts an interruptible one in `sleep` and `poll`, and waits for the others.
         """

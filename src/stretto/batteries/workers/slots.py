@@ -20,7 +20,7 @@ class Slots:
         """Whether the worker starts no more handlers."""
         self._limit = limit
         self._occupied: set[Attempt] = set()
-        """The attempts whose thread or task has not ended."""
+        """The attempts that have a thread or task."""
         self._leased: dict[Attempt, bool] = {}
         """Those whose job is neither finished nor returned. The values only let `pop` tell who was first."""
         self._overdue: set[Attempt] = set()
@@ -89,6 +89,6 @@ class Slots:
         return is_first
 
     def vacate(self, attempt: Attempt) -> None:
-        """The attempt's thread or task has ended, or could not start. A lease that it still has ends by itself."""
+        """The attempt has left its thread or task, or could get none. A lease that it still has ends by itself."""
         self.release(attempt)
         self._occupied.discard(attempt)

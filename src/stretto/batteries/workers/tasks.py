@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import closing
+from contextvars import Context
 from inspect import isawaitable
 
 from stretto.batteries.queues import Job, try_take_async
@@ -40,7 +41,7 @@ class TaskExecutor:
             del self._tasks[task]
             on_end()
 
-        task = asyncio.create_task(steps, name="stretto worker")
+        task = Context().run(asyncio.create_task, steps, name="stretto worker")  # else all jobs would join the trace of the block
         self._tasks[task] = is_interruptible
         task.add_done_callback(end)
 

@@ -6,13 +6,14 @@ import threading  # gevent and eventlet may replace its members after this impor
 from collections.abc import Callable, Coroutine
 from contextlib import closing
 from contextvars import Context
-from time import monotonic
+from functools import partial
 from typing import Any, TypeVar
 
 from stretto.batteries.queues import Job, try_take
 from stretto.batteries.waiting import Wait
 from stretto.batteries.workers.attempt import Attempt
 from stretto.batteries.workers.executor import Poll, Steps, check_result
+from stretto.batteries.workers.thread_pool import ThreadPool
 from stretto.client.cluster import Cluster
 
 T = TypeVar("T")
@@ -23,7 +24,7 @@ class ThreadExecutor:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._threads: set[threading.Thread] = set()
+        self._pool = ThreadPool()
         self._woken = threading.Event()
         self._wait: Wait | None = None
         """That of the latest `poll`."""
@@ -32,22 +33,11 @@ class ThreadExecutor:
         threading.Thread(target=_run, args=(steps,), name="stretto keeper", daemon=True).start()
 
     def spawn(self, steps: Steps, on_end: Callable[[], None] = lambda: None, *, is_interruptible: bool = False) -> None:
-        def end() -> None:
-            on_end()
-            self._threads.discard(thread)
-
-        def run() -> None:
-            try:
-                _run(steps)
-            finally:
-                end()
-
-        self._threads.add(thread := threading.Thread(target=run, name="stretto worker", daemon=True))
         try:
-            thread.start()
+            self._pool.submit(partial(_run, steps), on_end)
         except RuntimeError:
             steps.close()
-            end()
+            on_end()
             raise
 
     def interrupt(self) -> None:
@@ -58,13 +48,7 @@ class ThreadExecutor:
 
     def join(self, timeout_s: float) -> bool:
         """Wait for all threads, also those that start meanwhile. Returns False if one outlasts the timeout."""
-        deadline_s = monotonic() + timeout_s
-        while running := [thread for thread in self._threads.copy() if thread.is_alive()]:
-            for thread in running:
-                thread.join(min(deadline_s - monotonic(), threading.TIMEOUT_MAX))
-                if thread.is_alive():
-                    return False
-        return True
+        return self._pool.join(timeout_s)
 
     async def sleep(self, seconds: float) -> None:
         self._woken.wait(seconds)
