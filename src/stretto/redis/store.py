@@ -35,7 +35,7 @@ from stretto.redis.data.notifications import SETTING
 from stretto.redis.data.streams import Stream
 from stretto.redis.data.values import List, SortedSet
 from stretto.redis.legacy.numbers import with_legacy_numbers
-from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write
+from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write, write_at_most
 from stretto.redis.versions import LATEST_VERSION
 from stretto.services.containers import Cell, Map, SortedMap
 from stretto.services.definition import has_passed
@@ -57,6 +57,8 @@ READING: Final = frozenset(
 ENOUGH_REPLY_BYTES = 4 << 20
 """The bytes of replies after which the commands that are left need another operation. The same holds for messages."""
 
+_SCALARS: Final = frozenset({bytes, int, type(None)})
+"""The common replies that are no larger than a value in memory."""
 LARGEST_REPLY_BYTES = 2 * LONGEST_STRING
 """A command that only reads fails if its reply is larger: it would not arrive in time."""
 
@@ -170,18 +172,23 @@ class RedisStore(Service):
         executed = 0
         space, out = self.keys, reply.extend
         for command in commands:
-            size = len(reply)
-            if size >= enough:
+            start = len(reply)
+            if start >= enough:
                 break
             answer = call(space.databases[space.selected], command)
             executed += 1
             if answer is OK:  # the most common one
                 out(b"+OK\r\n")
                 continue
-            write(with_legacy_numbers(answer) if space.rules.legacy_numbers else answer, protocol, out)
-            size = len(reply) - size
+            if space.rules.legacy_numbers:
+                answer = with_legacy_numbers(answer)
+            if type(answer) in _SCALARS or command[0].upper() not in READING:
+                write(answer, protocol, out)
+                size = len(reply) - start
+            else:  # the error has the whole size, and its text is replicated
+                size = write_at_most(answer, protocol, reply, LARGEST_REPLY_BYTES)
             if size > LARGEST_REPLY_BYTES and command[0].upper() in READING:
-                del reply[-size:]
+                del reply[start:]
                 write(Failure(b"ERR the answer would have %d bytes; ask for less at once" % size), protocol, out)
         return self._answer(executed, bytes(reply))
 

@@ -27,6 +27,8 @@ _MANY: Final = 16
 """The minimum number of texts that are written together."""
 _MAX_TOGETHER: Final = 1_024
 """The maximum number of texts that are written together: they stay in the processor's cache."""
+_MAX_TOGETHER_BYTES: Final = 1 << 20
+"""Longer texts are formatted one by one, so that `write_at_most` never holds much more than its limit."""
 _MAX_WHOLE: Final = (1 << 63) // 2
 """The greatest number that is written as an integer."""
 
@@ -168,6 +170,20 @@ def write(reply: Reply, protocol: int, out: Out) -> None:
         _WRITERS[kind](reply, protocol, out)
 
 
+def write_at_most(reply: Reply, protocol: int, buffer: bytearray, max_bytes: int) -> int:
+    """Append a reply to `buffer`, but no more than `max_bytes` of it. Returns the size of the whole reply."""
+    size = 0
+
+    def out(chunk: bytes) -> None:
+        nonlocal size
+        size += len(chunk)
+        if size <= max_bytes:
+            buffer.extend(chunk)
+
+    write(reply, protocol, out)
+    return size
+
+
 def _write_list(reply: Sequence[Reply], protocol: int, out: Out) -> None:
     out(b"*%d\r\n" % len(reply))
     _write_all(reply, protocol, out)
@@ -190,9 +206,14 @@ def _write_all(replies: Sequence[Reply], protocol: int, out: Out) -> None:
 def _write_texts(texts: Iterator[bytes], out: Out) -> None:
     """One format for many texts takes half the time of one for each."""
     while some := list(islice(texts, _MAX_TOGETHER)):
-        parts: list[int | bytes] = [0] * (2 * len(some))
-        parts[::2], parts[1::2] = map(len, some), some
-        out(b"$%d\r\n%b\r\n" * len(some) % tuple(parts))
+        lengths = list(map(len, some))
+        if sum(lengths) > _MAX_TOGETHER_BYTES:
+            for text in some:
+                write(text, 2, out)
+        else:
+            parts: list[int | bytes] = [0] * (2 * len(some))
+            parts[::2], parts[1::2] = lengths, some
+            out(b"$%d\r\n%b\r\n" * len(some) % tuple(parts))
 
 
 def _write_failure(reply: Failure, protocol: int, out: Out) -> None:
