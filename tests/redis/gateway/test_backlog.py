@@ -50,6 +50,63 @@ def test_goodput_under_overload(times, timeout_s):
     assert sum(latency < timeout for latency in latencies(times, steps, timeout).values()) > 0.85 * steps
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize(("times", "timeout_s"), [(2, 0.45), (10, 0.45), (10, 2)])
+def test_goodput_when_clients_close_their_connections_at_their_timeout(times, timeout_s, monkeypatch):
+    """Each call has a connection of its own, and the cluster executes one in each step."""
+    step, steps, timeout = 1, 6 * STEPS_PER_S, int(timeout_s * STEPS_PER_S)
+    sent, clients = deque(), deque()
+
+    def clock():
+        return step / STEPS_PER_S
+
+    async def scenario():
+        nonlocal step
+        gateway = Gateway(SimpleNamespace(), None, ClusterConfig(()), with_password(None))
+        gateway.backend.write_backlog = Backlog(clock)
+        monkeypatch.setattr(type(gateway.backend), "call", lambda backend, call, done: sent.append(done))
+        answered = []
+        for step in range(1, steps):
+            for _ in range(times):
+                client, transport = gateway.new_client(), Transport()
+                transport.close, transport.can_write_eof = transport.abort, lambda: True
+                client.connection_made(transport)
+                client.data_received(b"INCR count\r\n")
+                clients.append((step + timeout, client, transport))
+            if sent:
+                sent.popleft()(encode(Answer(1, 0, 0, b":1\r\n")))
+            await asyncio.sleep(0)
+            while clients[0][0] <= step:
+                _, client, transport = clients.popleft()
+                if transport.written:
+                    answered.append(step)
+                client.eof_received()
+                if not transport.is_open:
+                    client.connection_lost(None)
+        return sum(each >= steps // 2 for each in answered) / (steps // 2)
+
+    for module in ("connection", "write_fence"):
+        monkeypatch.setattr(f"stretto.redis.gateway.{module}.monotonic", clock)
+    assert asyncio.run(scenario()) > 0.5
+
+
+def test_a_burst_of_half_closed_clients_is_no_overload_until_it_has_lasted():
+    now_s = 0
+    backlog = Backlog(lambda: now_s)
+    assert all(backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+    for number in range(1_000):
+        backlog.add(number, lambda: None)
+        assert not backlog.is_overloaded
+        backlog.send_now(number)
+    now_s = 0.3
+    backlog.add(-1, lambda: None)
+    assert backlog.is_overloaded
+    for _ in range(1_001 + INITIAL_WINDOW):
+        backlog.release(0)
+    backlog.add(-1, lambda: None)
+    assert not backlog.is_overloaded
+
+
 def test_a_short_backlog_is_first_in_first_out():
     assert list(latencies(2, 3 * STEPS_PER_S, 10**6)) == list(range(3 * STEPS_PER_S))
 
@@ -68,7 +125,9 @@ def test_calls_that_end_at_once_do_not_recurse():
 
 
 @pytest.mark.parametrize(
-    ("backlog_s", "waited_s", "is_sent"), [(0, 0.6, True), (0, 2, False), (2, 0, True)], ids=["short backlog", "timeout", "half-close"]
+    ("backlog_s", "waited_s", "is_sent"),
+    [(0, 0, True), (0, 0.6, True), (0, 2, False), (2, 0, False)],
+    ids=["half-close", "short backlog", "timeout", "half-close under overload"],
 )
 def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backlog_s, waited_s, is_sent, monkeypatch):
     async def scenario():

@@ -22,6 +22,10 @@ OLDEST_EVERY = 16
 _TARGET_S = 0.25
 """The round trip above which the window shrinks."""
 _DEFAULT_TIMEOUT_S = 10.0
+_OVERLOAD_S = 1.0
+"""A window that stays full for this long is overloaded. A shorter queue may be a burst."""
+_OVERLOAD_WINDOWS = 4
+"""So is one that `send_now` has overfilled by this factor, once it has been full for `_TARGET_S`: that is a second of work."""
 
 
 class Backlog:
@@ -32,7 +36,8 @@ class Backlog:
         self._window = INITIAL_WINDOW
         self._outstanding = self._dequeued = 0
         self._waiting: OrderedDict[int, tuple[float, Callable[[], None]]] = OrderedDict()  # by connection: since when, and how to send
-        self._since_s = 0.0
+        self._full_since_s: float | None = None
+        """None while the window has space. The queue is no measure of that, since it also empties when its clients leave."""
         self._timeout_s = _DEFAULT_TIMEOUT_S
         self._is_draining = False
 
@@ -40,9 +45,12 @@ class Backlog:
         return connection in self._waiting
 
     @property
-    def duration_s(self) -> float:
-        """For how long the queue has not been empty."""
-        return self._clock() - self._since_s if self._waiting else 0.0
+    def is_overloaded(self) -> bool:
+        """Whether calls are queued for more than a burst. Work for a client that has left then makes others time out."""
+        if not self._waiting or self._full_since_s is None:
+            return False
+        is_overfull = self._outstanding >= _OVERLOAD_WINDOWS * self._window
+        return self._clock() - self._full_since_s > (_TARGET_S if is_overfull else _OVERLOAD_S)
 
     def try_acquire(self) -> bool:
         """Count a call as outstanding, if the window has space. If not, `add` it."""
@@ -53,8 +61,8 @@ class Backlog:
 
     def add(self, connection: int, send: Callable[[], None]) -> None:
         """Queue the call of a connection."""
-        if not self._waiting:
-            self._since_s, self._timeout_s = self._clock(), _DEFAULT_TIMEOUT_S
+        if self._full_since_s is None:
+            self._full_since_s, self._timeout_s = self._clock(), _DEFAULT_TIMEOUT_S
         self._waiting[connection] = self._clock(), send
 
     def send_now(self, connection: int) -> None:
@@ -82,6 +90,8 @@ class Backlog:
                     self.send_now(self._next())
             finally:
                 self._is_draining = False
+        if self._outstanding < self._window and not self._waiting:
+            self._full_since_s = None
 
     def _next(self) -> int:
         self._dequeued += 1
