@@ -6,6 +6,7 @@ import asyncio
 import json
 from random import Random
 from time import monotonic
+from types import SimpleNamespace
 
 import pytest
 
@@ -93,12 +94,31 @@ def test_a_failed_part_does_not_lose_the_others(capsys, monkeypatch):
     assert (list(found["parts"]), found["failures"]) == (["greedy"], {"spike": "replica 1 has died"})
 
 
+def test_a_run_whose_generator_fell_behind_is_discarded_and_the_others_stay(monkeypatch):
+    def steady_load(settings, progress, system, load):
+        late = Call(1, 1 + load / 4, 4, "answered")
+        generators = SimpleNamespace(run=lambda *arguments: [[late]])
+        experiments._Trial(settings, None, generators).offer([(1, load)])
+        return {"load": load}
+
+    monkeypatch.setattr(experiments, "steady_load", steady_load)
+    monkeypatch.setattr(overload, "which", lambda program: program)
+    monkeypatch.setattr("stretto.lab.bench.machine.measured_on", dict)
+    options = {"overload": "redis", "plot": None, "given": (), "protocol": "adaptive", "seed": 0}
+    found = overload.OVERLOAD.measure(options, lambda what, done: None)
+    assert found["parts"] == {"redis": [{"load": 2}], "redis-server": [{"load": 2}]}
+    assert list(found["discarded"]) == ["redis at 10x", "redis-server at 10x"]
+    assert "2.5 s behind" in found["discarded"]["redis at 10x"]
+
+
 @pytest.mark.thorough
 @pytest.mark.release
 def test_real_clusters_are_measured_shown_and_drawn(capsys, monkeypatch, tmp_path):
     small = experiments.Settings(seconds=0.5, capacity_s=0.05, spike_s=0.05)
     monkeypatch.setattr(overload, "_settings", lambda options: small)
-    monkeypatch.setitem(overload._CURVES, "redis", (2,))
+    for name in ("redis", "redis-server"):
+        monkeypatch.setitem(overload._CURVES, name, (2,))
+    monkeypatch.setattr(experiments, "_MAX_LAG_SHARE", 100)  # the machine may be busy
     plot = tmp_path / "goodput.svg"
     found = overload.OVERLOAD.measure({"overload": "redis,spike", "plot": plot}, lambda what, done: None)
     assert not found["failures"]

@@ -60,6 +60,11 @@ def steady_state(calls: Sequence[Call], seconds: float, timeout_s: float) -> dic
     }
 
 
+def generator_lag_s(calls: Sequence[Call]) -> float:
+    """The longest time by which a call began after it was due."""
+    return max((call.began_s - call.due_s for call in calls), default=0.0)
+
+
 def recovery_s(calls: Sequence[Call], from_s: float, until_s: float) -> float | None:
     """The time after `from_s` from which all calls were prompt. None unless that held for the last quarter of the time up to `until_s`."""
     last_slow_s = max([from_s, *(call.due_s for call in calls if not call.succeeded_within(PROMPT_S))])

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 _SCRIPT = "local sum = 0 for i = 1, tonumber(ARGV[1]) do sum = sum + i end return redis.call('INCR', KEYS[1])"
 _ITERATIONS_PER_MS = 40_000
 """A script cannot read the CPU clock, so its duration depends on the machine."""
+_SLOWDOWN = 4
+"""A script takes this many times as long as an operation. Under overload each call opens a connection, which limits a generator's rate."""
 
 
 class Client(Protocol):
@@ -54,7 +56,7 @@ class RedisClient:
         try:
             async with asyncio.timeout(self._timeout_s):
                 connection = self._idle.pop() if self._idle else await self._connect()
-                [reply] = await connection.attempt([("EVAL", _SCRIPT, 1, "count", cpu_ms * _ITERATIONS_PER_MS, value)])
+                [reply] = await connection.attempt([("EVAL", _SCRIPT, 1, "count", _SLOWDOWN * cpu_ms * _ITERATIONS_PER_MS, value)])
         except OSError:
             if connection is None:
                 return "not_sent"
@@ -66,4 +68,4 @@ class RedisClient:
     async def _connect(self) -> Connection:
         from stretto.redis.migrate import Connection  # needs the extra `redis`
 
-        return Connection("the gateway", *await asyncio.open_connection(LOOPBACK, self._port))
+        return Connection("the server", *await asyncio.open_connection(LOOPBACK, self._port))

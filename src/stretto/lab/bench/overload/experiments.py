@@ -17,7 +17,16 @@ from stretto.lab.bench import simulated_overload
 from stretto.lab.bench.clients import LoadFailure
 from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
-from stretto.lab.bench.overload.calls import Call, longest_stall_s, outcomes, recovery_s, reply_times, steady_state, throughput
+from stretto.lab.bench.overload.calls import (
+    Call,
+    generator_lag_s,
+    longest_stall_s,
+    outcomes,
+    recovery_s,
+    reply_times,
+    steady_state,
+    throughput,
+)
 from stretto.lab.bench.overload.clients import ApiClient, Client, RedisClient
 from stretto.lab.bench.overload.generators import CLIENTS_EACH, Generators
 from stretto.lab.bench.overload.loads import Phase, closed_loop, gathered, open_loop, probe
@@ -32,6 +41,12 @@ _SIMULATED_CLIENTS = 200
 _BASE_LOAD, _SPIKE_LOAD = 0.7, 10
 _GREEDY_CPU_MS = 2
 _LARGE_BYTES, _LARGE_REQUEST_BYTES = 1_000_000, 1_040_000
+_MAX_LAG_SHARE = 0.2
+"""The share of a call's timeout by which a generator may be late."""
+
+
+class GeneratorBehind(LoadFailure):
+    """A generator could not keep up, so the run has measured that process and not the server."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,9 +75,9 @@ class Settings:
 
 
 class _Trial:
-    """A running cluster with its load generators."""
+    """A running cluster with its load generators; without a `config`, a real Redis."""
 
-    def __init__(self, settings: Settings, config: ClusterConfig, generators: Generators) -> None:
+    def __init__(self, settings: Settings, config: ClusterConfig | None, generators: Generators) -> None:
         self.generators = generators
         self.fast_path_share: float | None = None
         """That of the last `offer`."""
@@ -78,20 +93,27 @@ class _Trial:
         return throughput(calls)
 
     def offer(self, loads: Sequence[tuple[float, float]]) -> tuple[float, list[Call]]:
-        """Measure the capacity, then offer each load in turn: seconds, and a multiple of the capacity. Returns capacity and calls."""
+        """Measure the capacity, then offer each load in turn: seconds, and a multiple of the capacity. Returns capacity and calls.
+
+        Raises GeneratorBehind.
+        """
         capacity = self.capacity_ops_s()
         if not capacity:
             raise LoadFailure("cannot measure the capacity: the new cluster completed no call")
         phases = [Phase(seconds, multiple * capacity / _GENERATORS) for seconds, multiple in loads]
         shares = [partial(open_loop, phases=phases, seed=f"{self._settings.seed}/{index}") for index in range(_GENERATORS)]
-        before = count_requests(self._config)
+        before = None if self._config is None else count_requests(self._config)
         calls = list(chain(*self.generators.run("offering load", sum(phase.seconds for phase in phases), *shares)))
-        self.fast_path_share = share_of(count_requests(self._config) - before)
+        if (lag_s := generator_lag_s(calls)) > _MAX_LAG_SHARE * self._settings.timeout_s:
+            raise GeneratorBehind(f"a load generator fell {lag_s:.1f} s behind; use a machine with more free cores")
+        if self._config is not None and before is not None:
+            self.fast_path_share = share_of(count_requests(self._config) - before)
         return capacity, calls
 
     def views(self) -> dict[str, int | None]:
         """The changes of leader, and the last view, which also counts reconciliations and failed attempts. None if no replica replies."""
-        replies = [metrics_or_none(self._config, index, self._settings.timeout_s) for index in range(self._config.n)]
+        config = self._config
+        replies = [] if config is None else [metrics_or_none(config, index, self._settings.timeout_s) for index in range(config.n)]
         return {name: max((metrics[name] for metrics in replies if metrics), default=None) for name in ("view_changes", "view")}
 
 
@@ -107,10 +129,25 @@ def _trial(settings: Settings, config: ClusterConfig, progress: Progress, proces
         refuse_the_dead(cluster, None)
 
 
+@contextmanager
+def _trial_of(system: str, settings: Settings, progress: Progress) -> Iterator[_Trial]:
+    with ExitStack() as stack:
+        if system == "redis-server":
+            from stretto.lab.bench.redis import real_redis  # needs the extra `redis`
+
+            connect = partial(RedisClient, stack.enter_context(real_redis(is_durable=False)).port, settings.timeout_s)
+            yield _Trial(settings, None, Generators(stack, _GENERATORS, connect, progress))
+        else:
+            config = settings.config(_REDIS if system == "redis" else _WORK, "disk" if system == "disk" else "memory")
+            yield stack.enter_context(_trial(settings, config, progress))
+
+
 def steady_load(settings: Settings, progress: Progress, system: str, load: float) -> dict[str, Any]:
-    """One point of the curve of a `system`: "memory", "disk" or "redis". `load`, `offered` and `goodput` are multiples of the capacity."""
-    config = settings.config(_REDIS if system == "redis" else _WORK, "disk" if system == "disk" else "memory")
-    with _trial(settings, config, progress) as trial:
+    """One point of the curve of a `system`: "memory", "disk", "redis" or "redis-server".
+
+    `load`, `offered` and `goodput` are multiples of the capacity.
+    """
+    with _trial_of(system, settings, progress) as trial:
         before, calls = trial.offer([(settings.seconds, load)])
         after = trial.capacity_ops_s()
         capacity = max(before, after)  # not the mean: a cluster that stays degraded would then look better

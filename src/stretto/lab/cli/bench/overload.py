@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from importlib.util import find_spec
+from shutil import which
 from typing import TYPE_CHECKING, Any
 
 from stretto.cli.output import Fact, Progress, print_facts, print_table
@@ -14,9 +16,11 @@ from stretto.lab.cli.bench.measurement import Measurement, Options, count, numbe
 if TYPE_CHECKING:
     from stretto.lab.bench.overload.experiments import Settings
 
-_CURVES = {"memory": (0.5, 0.9, 2, 10), "disk": (2, 10), "redis": (2, 10), "simulated": (2, 10)}
+_CURVES = {"memory": (0.5, 0.9, 2, 10), "disk": (2, 10), "redis": (2, 10), "redis-server": (2, 10), "simulated": (2, 10)}
 """The parts that measure goodput, with their loads as multiples of the capacity."""
-PARTS = (*_CURVES, "spike", "greedy", "large", "waiters")
+_REAL_REDIS = "redis-server"
+"""The curve that follows the gateway's, if that program is installed."""
+PARTS = (*(name for name in _CURVES if name != _REAL_REDIS), "spike", "greedy", "large", "waiters")
 
 _MAX_SECONDS = 600
 
@@ -26,7 +30,10 @@ def _parts(options: Options) -> list[str]:
     for name in names:
         if name not in PARTS:
             raise ConfigurationError(f"unknown part {name!r}: choose from {', '.join(PARTS)}", key="--overload")
-    return list(dict.fromkeys(names))
+    parts = list(dict.fromkeys(names))
+    if "redis" in parts and which(_REAL_REDIS):
+        parts.insert(parts.index("redis") + 1, _REAL_REDIS)
+    return parts
 
 
 def _settings(options: Options) -> Settings:
@@ -53,18 +60,30 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     from stretto.lab.bench.plots import plot_goodput
 
     names, settings = _parts(options), _settings(options)
-    parts, failures = {}, {}
+    parts, failures, discarded = {}, {}, dict[str, str]()
     for position, name in enumerate(names, 1):
         try:
-            parts[name] = _measure_part(name, settings, prefixed(f"{name} ({position} of {len(names)}): ", progress))
+            with _discarding(name, discarded):
+                parts[name] = _measure_part(name, settings, prefixed(f"{name} ({position} of {len(names)}): ", progress), discarded)
         except StrettoError as error:
             failures[name] = str(error)
     if options["plot"] is not None and (curves := _curves(parts)):
         plot_goodput(options["plot"], curves, f"Goodput under overload: {settings.protocol}")
-    return {**vars(settings), "parts": parts, "failures": failures, "measured_on": measured_on()}
+    return {**vars(settings), "parts": parts, "failures": failures, "discarded": discarded, "measured_on": measured_on()}
 
 
-def _measure_part(name: str, settings: Settings, progress: Progress) -> Any:
+@contextmanager
+def _discarding(run: str, discarded: dict[str, str]) -> Iterator[None]:
+    """If a generator falls behind in the block, record that as the reason for which this run has no result."""
+    from stretto.lab.bench.overload.experiments import GeneratorBehind
+
+    try:
+        yield
+    except GeneratorBehind as error:
+        discarded[run] = str(error)
+
+
+def _measure_part(name: str, settings: Settings, progress: Progress, discarded: dict[str, str]) -> Any:
     from stretto.lab.bench import waiters
     from stretto.lab.bench.overload import experiments
 
@@ -73,12 +92,16 @@ def _measure_part(name: str, settings: Settings, progress: Progress) -> Any:
     if name == "simulated":
         return [experiments.simulated_load(settings, prefixed(f"{load:g}x: ", progress), load) for load in _CURVES[name]]
     if name in _CURVES:
-        return [experiments.steady_load(settings, prefixed(f"{load:g}x: ", progress), name, load) for load in _CURVES[name]]
+        points = []
+        for load in _CURVES[name]:
+            with _discarding(f"{name} at {load:g}x", discarded):
+                points.append(experiments.steady_load(settings, prefixed(f"{load:g}x: ", progress), name, load))
+        return points
     return {"spike": experiments.spike, "greedy": experiments.greedy, "large": experiments.large_values}[name](settings, progress)
 
 
 def _curves(parts: dict[str, Any]) -> dict[str, list[dict[str, Any]]]:
-    return {name: points for name, points in parts.items() if name in _CURVES}
+    return {name: points for name, points in parts.items() if name in _CURVES and points}
 
 
 def _show(found: dict[str, Any]) -> None:
@@ -91,7 +114,7 @@ def _show(found: dict[str, Any]) -> None:
             "goodput": f"{point['goodput']:.0%}",
             "fast path": percent(point.get("fast_path_share")),
             "longest stall s": number(point["longest_stall_s"], 2),
-            "view changes": point["view_changes"],
+            "view changes": number(point["view_changes"]),
         }
         for name, points in _curves(found["parts"]).items()
         for point in points
@@ -114,6 +137,8 @@ def _facts(found: dict[str, Any]) -> Iterator[Fact]:
         yield "job", f"with {costs['workers']} idle workers: {_operations(costs, 'operations_per_job')}"
         yield "lock", f"with {costs['waiters']} waiters: {_operations(costs, 'operations_per_turn')}"
         yield "open files", f"for {costs['watches']} watches: {costs['open_files']}"
+    for run, reason in found["discarded"].items():
+        yield run, f"discarded: {reason}"
     for name, error in found["failures"].items():
         yield name, f"failed: {error}"
     yield "settings", f"{found['protocol']}, loads of {found['seconds']:g} s, timeout {found['timeout_s']:g} s, seed {found['seed']}"
