@@ -7,6 +7,7 @@ import re
 import sys
 import time
 from contextlib import redirect_stdout
+from datetime import datetime
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,11 +18,11 @@ from stretto.cli.asking import load_present
 from stretto.cli.backup_source import choose_source, confirm_observer
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
-from stretto.cli.log import Entered
+from stretto.cli.log import Entered, PositionOrTime
 from stretto.cli.options import MemberPlace, config_option, json_option, source_option
 from stretto.cli.output import echo, print_json, progress_line
 from stretto.cli.pipes import DASH, input_file, output_file
-from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
+from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running, with_last_copies
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 from stretto.core.hosts import is_ipv6
@@ -39,7 +40,7 @@ file_argument = click.argument("name", metavar="FILE", type=click.Path(allow_das
 
 @click.group()
 def command() -> None:
-    """Back up a running cluster, verify or dump a backup, or rescue the state of surviving replicas.
+    """Back up a running cluster, verify or dump a backup, go back to an earlier state, or rescue that of surviving replicas.
 
     A restore creates a new cluster: run stretto cluster up --restore FILE, or stretto replica --restore FILE on each machine and
     then stretto begin. The new cluster may have a different number of replicas, and a different protocol.
@@ -134,6 +135,34 @@ def dump(owns_process: bool, name: str) -> None:
 
 
 @command.command()
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@file_argument
+@click.option("--before", type=PositionOrTime(), required=True, help="The first call to leave out; see stretto log calls.")
+@config_option
+@json_option
+@click.pass_obj
+def rewind(owns_process: bool, directory: Path, name: str, before: int | datetime, config_file: Path, as_json: bool) -> None:
+    """Write the state just before a call to FILE, from the history in the data directory DIR. Its replica may be running.
+
+    The command loads the whole state, and executes the calls since the previous checkpoint again. It refuses if they do not
+    give the stored results and data. FILE may be - for standard output.
+    """
+    from stretto.core.config import load_config
+    from stretto.runtime.system.hash_seed import adopt_hash_seed
+
+    config = load_config(config_file)
+    if owns_process:
+        adopt_hash_seed(config.name)
+
+    from stretto.cli.rewind import write_state_before
+
+    with ended_by_signals(), output_file(name) as file:
+        size, position = write_state_before(config, directory, before, file)
+    with redirect_stdout(sys.stderr if name == DASH else sys.stdout):
+        _print_result(size, position, Path(name), as_json)
+
+
+@command.command()
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @file_argument
 @config_option
@@ -141,7 +170,7 @@ def dump(owns_process: bool, name: str) -> None:
 def rescue(sources: tuple[Path, ...], name: str, config_file: Path, as_json: bool) -> None:
     """Write the best survivor's state to FILE. Use this after a majority of the replicas is permanently lost.
 
-    A SOURCE is the HOST:PORT of a running replica or observer, or the data directory of a stopped replica. Name every survivor:
+    A SOURCE is the HOST:PORT of a running replica or observer, or the data directory of a stopped one. Name every survivor:
     the command compares their logs. Even the best one may lack acknowledged calls. Entries that were not known to be committed
     are kept, since their callers may have received replies.
     """
@@ -161,7 +190,7 @@ def rescue(sources: tuple[Path, ...], name: str, config_file: Path, as_json: boo
     if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or is_ipv6(host) or host in dict(load_config(config_file).places)):
         raise click.UsageError(f"{file} is an address; the last argument names the FILE to write")
     with ended_by_signals():
-        rescued = rescue_best(load_config(config_file), sources, file, copy)
+        rescued = rescue_best(load_config(config_file), [each for source in sources for each in with_last_copies(source)], file, copy)
     _print_result(rescued.size, rescued.position, file, as_json, rescued.entered)
     if len(sources) == 1 and not as_json:
         echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack acknowledged calls")

@@ -60,6 +60,14 @@ def last_copies_in(data: Path) -> list[Path]:
     return [path for path in snapshots_in(data) if path.suffix == _LAST_COPY]
 
 
+def observed_cluster_id(snapshot: Path) -> bytes:
+    """The cluster ID in an observer's directory or snapshot; empty if there is none."""
+    try:
+        return (snapshot / CLUSTER_ID).read_bytes()
+    except OSError:
+        return b""
+
+
 def read_callers(snapshot: Path) -> dict[Address, tuple[str, str]]:
     """By address, the key's name and the endpoint of the clients that a snapshot or a data directory knows."""
     callers, decode = {}, msgspec.json.Decoder(tuple[int, str, str]).decode

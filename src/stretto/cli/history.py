@@ -1,0 +1,204 @@
+"""Opens the snapshots of a data directory, for `stretto log calls` and `stretto backup rewind`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from datetime import datetime
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from stretto.catalog import protocol_of_data
+from stretto.cli.log import read_directory
+from stretto.cli.old_data import codec_for, previous_digests
+from stretto.cli.output import echo
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.replication.records import Outcome
+from stretto.replication.recovery.history import Point, origin_of
+from stretto.runtime.datadir.disk import check_trust
+from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
+from stretto.runtime.datadir.files import ReadOnlyDirectory, is_in_use
+from stretto.runtime.datadir.history import HISTORY, STAGING, observed_cluster_id, read_callers, snapshots_in
+from stretto.storage.contents import FIRST_GENERATION, checkpoint_name, generation_of, is_data_file, segment_name
+from stretto.storage.files import Corrupt
+from stretto.storage.format import CHECKPOINT, BadHeader, Codec, OtherVersion, decode_header, file_seed, frames_of
+from stretto.storage.store import each_record
+
+_MOVE_TIMEOUT_S, _PAUSE_S = 2.0, 0.02
+"""For how long, and at which interval, a reader waits for a replica that is moving files into its history."""
+
+
+def point_of(bound: int | datetime) -> Point:
+    """A position or a time of the command line."""
+    return Point(bound) if isinstance(bound, int) else Point(0, max(1, round(bound.timestamp() * 10**6) * 1_000))
+
+
+def time_text(time_ns: int) -> str:
+    """The local time with its offset, which a command reads back as the same time."""
+    seconds, rest_ns = divmod(time_ns, 10**9)
+    before, offset = _second_text(seconds)
+    return f"{before}.{rest_ns // 1_000:06}{offset}"
+
+
+@lru_cache(1)
+def _second_text(seconds: int) -> tuple[str, str]:
+    text = datetime.fromtimestamp(seconds).astimezone().isoformat()
+    return text[:19], text[19:]
+
+
+def warn(text: str) -> None:
+    echo(f"warning: {text}", err=True)
+
+
+class Snapshot:
+    """The files of a data directory, or of a snapshot in its history. They stay readable if a replica moves or deletes them.
+
+    Raises StrettoError if they are damaged or gone.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._files, self._contents = read_directory(path)
+        self._codec = codec_for(self._files, self._contents)
+        self.owner = self._contents[0].header.identity.cluster
+        self.callers = read_callers(path)
+        cluster_id, self.origin = origin_of(self)
+        self.cluster_id = _stored_cluster_id(path) or cluster_id
+
+    def __iter__(self) -> Iterator[Any]:
+        return each_record(self._codec, self._files, self._contents)
+
+
+def _stored_cluster_id(path: Path) -> bytes:
+    epoch = read_epoch(path)
+    return observed_cluster_id(path) if epoch is None else epoch.membership.cluster_id
+
+
+class _Origin(NamedTuple):
+    cluster_id: bytes
+    point: Point
+
+
+def _origin(path: Path) -> _Origin | None:
+    """Where a snapshot begins, without reading all of it as `Snapshot` does. None if that fails."""
+    try:
+        files = ReadOnlyDirectory(path)
+        generation = max((generation_of(name, CHECKPOINT) or 0 for name in files.names()), default=0)
+        data = files.view(checkpoint_name(generation) if generation else segment_name(FIRST_GENERATION))
+        codec = Codec(protocol_of_data(decode_header(data).identity.protocol).record_types)
+        cluster_id, point = origin_of(record for frame in frames_of(data, file_seed(data)) for record in codec.records(frame))
+        return _Origin(_stored_cluster_id(path) or cluster_id, point)
+    except (OSError, StrettoError, BadHeader, OtherVersion, msgspec.MsgspecError):
+        return None
+
+
+class DirectoryHistory:
+    """The history and the current files of a data directory, whose replica may be running. Only its latest cluster counts.
+
+    Raises ConfigurationError if it has no data, or that of another cluster than `config` describes.
+    """
+
+    def __init__(self, directory: Path, config: ClusterConfig | None) -> None:
+        self._directory = directory
+        self._config = config
+        self._owners: set[bytes] = set()  # those that fit the configuration
+        names = ReadOnlyDirectory(directory).names()
+        if config is not None and config.durability == "memory" and not any(map(is_data_file, names)):
+            raise ConfigurationError('is "memory", so the replicas keep neither a log nor a history', key="durability")
+        self.current = self._opened(directory) if snapshots_in(directory) else self._checked(Snapshot(directory))
+        self._await_move()  # after the current files are open, since they may become a snapshot
+        self._paths = snapshots_in(directory)
+        self._cluster_id = b"" if self.current is None else self.current.cluster_id
+
+    def _await_move(self) -> None:
+        """Wait while the files before the current ones are neither in use nor in the history."""
+        deadline = time.monotonic() + _MOVE_TIMEOUT_S
+        while time.monotonic() < deadline and self._is_moving() and is_in_use(self._directory):
+            time.sleep(_PAUSE_S)
+
+    def _is_moving(self) -> bool:
+        names = sorted(filter(is_data_file, ReadOnlyDirectory(self._directory).names()))
+        newest = max((generation_of(name, CHECKPOINT) or 0 for name in names), default=0)
+        return segment_name(newest - 1) in names or (self._directory / STAGING).exists()
+
+    def distrust(self, snapshot: Snapshot | None = None) -> str:
+        """Why the replica's states may differ from the cluster's, now or in this snapshot; empty if nothing says so."""
+        is_snapshot = (parent := self._directory.resolve().parent).name == HISTORY
+        try:
+            check_trust(ReadOnlyDirectory(parent.parent if is_snapshot else self._directory))
+        except Corrupt as mark:
+            return mark.reason
+        suspects = {self.current, snapshot}
+        if snapshot is not None and snapshot.path in self._paths[:-1]:  # a verdict comes some time after the difference
+            suspects.add(self._opened(self._paths[self._paths.index(snapshot.path) + 1]))
+        if any(type(record) is Outcome and record.is_outvoted for each in suspects if each is not None for record in each):
+            return "a majority had other data"
+        return ""
+
+    def snapshots(self, since: Point, *, only_earlier: bool = False) -> Iterator[Snapshot]:
+        """Yield the snapshots that may have entries from this point on, oldest first. `only_earlier`: those that begin before it."""
+        for path, origin in self._reaching(since):
+            is_wanted = not (only_earlier and origin and since.is_reached(*origin.point))
+            if is_wanted and (snapshot := self._opened(path)) and self._is_usable(snapshot):
+                yield snapshot
+        if self.current is not None and self._is_usable(self.current):
+            yield self.current
+
+    def _reaching(self, since: Point) -> list[tuple[Path, _Origin | None]]:
+        """Go back to the newest snapshot that begins before the point, and on to one that begins earlier still, since they overlap."""
+        found: list[tuple[Path, _Origin | None]] = []
+        current = self.current
+        position = current.origin.position if current and current.cluster_id and not since.is_reached(*current.origin) else None
+        for path in reversed(self._paths):
+            origin = _origin(path)
+            if origin is not None and origin.cluster_id:
+                self._cluster_id = self._cluster_id or origin.cluster_id
+                if origin.cluster_id != self._cluster_id:
+                    warn(f"left out {path}, which is of an earlier cluster; to use it, name it as the directory")
+                    continue
+            found.append((path, origin))
+            if origin is not None and origin.cluster_id and not since.is_reached(*origin.point):
+                if position is not None and origin.point.position < position:
+                    break
+                position = origin.point.position
+        return found[::-1]
+
+    def _is_usable(self, snapshot: Snapshot) -> bool:
+        if snapshot.cluster_id and snapshot.cluster_id == (self._cluster_id or snapshot.cluster_id):
+            return True
+        if any(True for _ in snapshot):
+            warn(f"left out the files of {snapshot.path}, which are not known to be of this cluster")
+        return False
+
+    def _opened(self, path: Path) -> Snapshot | None:
+        try:
+            snapshot = Snapshot(path)
+        except StrettoError as error:
+            warn(f"left out the files of {path}: {getattr(error, 'reason', error)}")
+            return None
+        return self._checked(snapshot)
+
+    def _checked(self, snapshot: Snapshot) -> Snapshot:
+        if self._config is not None and snapshot.owner not in self._owners:
+            check_owner(self._config, snapshot.path, snapshot.owner)
+            self._owners.add(snapshot.owner)
+        return snapshot
+
+
+def check_owner(config: ClusterConfig, directory: Path, owner: bytes) -> None:
+    """Raise ConfigurationError unless files with this digest, in this directory, are of the cluster that `config` describes."""
+    check_same_cluster(config)
+    digests = {config.data_digest(), config.cluster_digest(), *previous_digests(config)}
+    if (epoch := read_epoch(directory)) is None:  # it may have missed all changes of members
+        digests.add((first_config(config) or config).data_digest())
+    else:
+        check_same_cluster(config.with_members(epoch.membership))
+        digests.update(epoch.owner[:1] if epoch.owner else ())
+    if owner not in digests:
+        raise ConfigurationError(
+            "belongs to a cluster with another name, protocol, service or number of replicas than --config has", file=directory
+        )

@@ -1,0 +1,155 @@
+"""The output of `stretto log calls`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import redirect_stdout
+from datetime import datetime
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from stretto.catalog import service, service_class
+from stretto.cli.call_lines import NamedCalls, RawCalls, raw_result
+from stretto.cli.history import DirectoryHistory, Snapshot, point_of, time_text, warn
+from stretto.cli.output import echo
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
+from stretto.core.hosts import address_text
+from stretto.core.roles import FIRST_READER, FIRST_WITH_KEY
+from stretto.core.state_machine import FAILURE, StateMachine
+from stretto.replication.messages import CONFIGURATION, Configuration
+from stretto.replication.recovery.history import END, Entry, Gap, Listing, Point, Restore
+from stretto.replication.rsm.config_entries import configuration_in
+from stretto.services.values.json import to_json
+
+_LINES_AT_ONCE = 100
+_UNKNOWN_CALLER = '"key":null,"from":null'
+
+
+def print_calls(
+    directory: Path, config: ClusterConfig | None, since: int | datetime | None, until: int | datetime | None, *, results: bool, raw: bool
+) -> None:
+    """List the calls in a data directory. `results` need a `config`. Raises StrettoError."""
+    history, found = DirectoryHistory(directory, config), None
+    with redirect_stdout(sys.stderr):  # the service may print
+        new_machine = service(config.service) if config and results else None
+        try:
+            found = service_class(config.service) if config else None
+        except ConfigurationError as error:
+            warn(f"arguments need the service, or --raw: {error}")
+    bounds = Point() if since is None else point_of(since), END if until is None else point_of(until)
+    _Printer(*bounds, RawCalls() if raw else NamedCalls(found), new_machine).print(history)
+
+
+class _Printer:
+    """Prints a JSON line for each call. On stderr it says what it has covered, and what it could not see.
+
+    With `new_machine`, the lines have results.
+    """
+
+    def __init__(self, since: Point, until: Point, calls: NamedCalls | RawCalls, new_machine: Callable[[], StateMachine] | None) -> None:
+        self._since = since
+        self._listing = Listing(since, until, new_machine)
+        self._calls = calls
+        self._has_results = new_machine is not None
+        self._first: Entry | None = None
+        self._last: Entry | None = None
+        self._unnamed = 0  # the requests of writers whose key is not known
+
+    def print(self, history: DirectoryHistory) -> None:
+        """Raises StrettoError, after the lines before the fault."""
+        lines = self._lines(history)
+        while True:
+            batch: list[str] = []
+            try:
+                with redirect_stdout(sys.stderr):  # the service may print
+                    batch.extend(islice(lines, _LINES_AT_ONCE))
+            finally:
+                if batch:
+                    echo("\n".join(batch))
+            if not batch:
+                return self._summarize()
+
+    def _lines(self, history: DirectoryHistory) -> Iterator[str]:
+        if self._has_results and (reason := history.distrust()):
+            warn(f"the cluster may have had other results than this replica ({reason})")
+        for snapshot in history.snapshots(self._since):
+            callers: dict[int, str] = {}
+            for found in self._listing.read(snapshot):
+                if isinstance(found, Entry):
+                    self._first, self._last = self._first or found, found
+                    yield from self._lines_of(found, snapshot, callers)
+                elif isinstance(found, Restore):
+                    yield _event(1, found.time_ns, "restore", {"state_of": time_text(found.backup_ns)})
+                else:
+                    _warn_of(found)
+            if self._listing.is_complete:
+                return
+
+    def _lines_of(self, entry: Entry, snapshot: Snapshot, callers: dict[int, str]) -> list[str]:
+        """`callers`: caches the JSON members that name a client."""
+        request, results = entry.request, entry.results
+        if entry.configuration is not None:
+            return self._configuration_lines(entry, entry.configuration)
+        if not any(request.operations):  # it opens a session, or measures an observer's lag
+            return []
+        if (caller := callers.get(request.client)) is None and (known := snapshot.callers.get(request.client)):
+            caller = callers[request.client] = f'"key":{to_json(known[0])},"from":{to_json(known[1])}'
+        self._unnamed += caller is None and FIRST_WITH_KEY <= request.client < FIRST_READER
+        start = f'{{"position":{entry.position},"time":"{time_text(entry.time_ns)}",{caller or _UNKNOWN_CALLER},'
+        end, shown = ',"refused":true}' if results is None else "}", results if self._has_results else None
+        return [
+            start + self._calls.fields(operation, shown[index] if shown else None) + end
+            for index, operation in enumerate(request.operations)
+            if operation
+        ]
+
+    def _configuration_lines(self, entry: Entry, previous: Configuration) -> list[str]:
+        wanted = configuration_in(entry.request)
+        if wanted is None or entry.position == 1:
+            return []
+        changes = {name: value for name, value in msgspec.structs.asdict(wanted).items() if value != getattr(previous, name)}
+        changes.pop("number_floor", None)  # it belongs to the restore
+        if wanted.version < previous.version:  # after an upgrade that has failed, which only the service can tell
+            del changes["version"]
+        if wanted.membership is not None:
+            changes["membership"] = [address_text(*each) for each in wanted.membership.replicas]
+        kind = "upgrade" if changes.keys() & {"version", "cluster_version"} else "configuration"
+        failure = next((result for result in entry.results or () if result.startswith(FAILURE)), None)
+        return [_event(entry.position, entry.time_ns, kind, changes, raw_result(failure) if failure else "")] if changes else []
+
+    def _summarize(self) -> None:
+        listing, first, last = self._listing, self._first, self._last
+        if first and last:
+            echo(f"listed from {_text(first.position, first.time_ns)} to {_text(last.position, last.time_ns)}", err=True)
+        elif listing.end.position and not listing.is_complete:
+            echo(f"nothing to list: the committed log ends at {_text(*listing.end)}", err=True)
+        else:
+            echo("nothing to list", err=True)
+        later = sum(request.session == CONFIGURATION or any(request.operations) for request in listing.uncommitted)
+        if later and not listing.is_complete:
+            warn(
+                f"later requests are not listed ({later:,}): they may have been answered, but are not known to be committed."
+                " A running replica stores that within five seconds"
+            )
+        if self._unnamed:
+            warn(f"the key of some requests is not known ({self._unnamed:,}); a replica that was serving at that time may know it")
+        if self._calls.hidden:
+            warn(f"the values of some calls are left out ({self._calls.hidden:,}), since their types are unknown; --raw shows them")
+
+
+def _event(position: int, time_ns: int, kind: str, details: dict[str, Any], failure: str = "") -> str:
+    return f'{{"position":{position},"time":"{time_text(time_ns)}",{to_json({"event": kind, **details})[1:-1]}{failure}}}'
+
+
+def _text(position: int, time_ns: int) -> str:
+    return f"position {position} ({time_text(time_ns)})"
+
+
+def _warn_of(gap: Gap) -> None:
+    span = f"after {_text(*gap.after)}, up to" if gap.after.position else "up to"
+    warn(f"this history lacks the calls {span} {_text(*gap.last)}; that of another replica may have them")

@@ -1,0 +1,61 @@
+"""The work of `stretto backup rewind`."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import redirect_stdout
+from datetime import datetime
+from pathlib import Path
+from time import monotonic
+
+from stretto.catalog import service
+from stretto.cli.copying import header_for
+from stretto.cli.history import DirectoryHistory, Snapshot, point_of, warn
+from stretto.cli.output import Progress, progress_line
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.replication.recovery.history import Rewind, first_position_at
+from stretto.storage.backup import BackupWriter
+
+_REDRAW_S = 0.2
+
+
+def write_state_before(config: ClusterConfig, directory: Path, before: int | datetime, file: Path) -> tuple[int, int]:
+    """Write a backup of the state before a position or a time. Returns its size and its position. Raises StrettoError."""
+    with redirect_stdout(sys.stderr), progress_line(start="searching") as progress:  # the service may print
+        new_machine, history = service(config.service), DirectoryHistory(directory, config)
+        snapshot, position = _find(history, directory, before)
+        if reason := history.distrust(snapshot):
+            raise StrettoError(f"{directory} may hold states that the cluster never had ({reason}); use another replica's directory")
+        rewind, show, first = Rewind(snapshot, position, new_machine), _throttled(progress), snapshot.origin.position
+        progress("loading", None)
+        with BackupWriter(file, header_for(config, snapshot.cluster_id, position - 1)) as writer:
+            for chunk in rewind.chunks(lambda done: show("replaying", (done - first) / (position - first))):
+                writer.add(chunk)
+                show(f"writing, {writer.size >> 20:,} MiB so far", None)
+            writer.finish()
+    if not rewind.is_exact:
+        warn("this code was edited since. It repeats the data shortly before and after that call; for certainty, use the code of that time")
+    return writer.size, position - 1
+
+
+def _find(history: DirectoryHistory, directory: Path, before: int | datetime) -> tuple[Snapshot, int]:
+    point = point_of(before)
+    for snapshot in history.snapshots(point, only_earlier=True):
+        if (position := first_position_at(snapshot, point)) is not None:
+            return snapshot, position
+    wanted = f"at position {before}" if isinstance(before, int) else f"at or after {before.isoformat()}"
+    advice = "`stretto log calls` shows what it has, and another replica may have more"
+    raise ConfigurationError(f"has no committed call {wanted}, or lacks the state before it; {advice}", file=directory)
+
+
+def _throttled(progress: Progress) -> Progress:
+    due_s = 0.0
+
+    def show(what: str, done: float | None) -> None:
+        nonlocal due_s
+        if monotonic() >= due_s:
+            due_s = monotonic() + _REDRAW_S
+            progress(what, done)
+
+    return show

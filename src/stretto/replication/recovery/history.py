@@ -1,0 +1,400 @@
+"""The past of a cluster, from the records that one replica has kept: its committed entries, and the state before any of them.
+
+The records come in *snapshots*: a checkpoint, or the empty state, with the log after it. They are no plain list of calls:
+
+- They hold speculative entries. So an entry counts only once a stored outcome covers it.
+- Snapshots overlap, and one that follows an accepted edit repeats old entries with the outcomes of the new code. So the oldest snapshot
+  that has a position counts.
+- A state transfer, or a deleted snapshot, leaves a gap.
+- An entry has no effect if its session was dropped, and its client may send the calls again. So even a listing without results runs the
+  entries through a `ReplicatedState`, with a machine that does nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from stretto.core.cluster_version import unsupported
+from stretto.core.config import Limits
+from stretto.core.errors import StrettoError
+from stretto.core.node import Message
+from stretto.core.state_machine import Copy, NullMachine, StateMachine, Undo
+from stretto.core.write_digest import outcomes_differ, results_in, writes_in
+from stretto.replication.group import cluster_id_of
+from stretto.replication.messages import CONFIGURATION, Configuration, Request, Results, StoredChunk
+from stretto.replication.records import Committed, EpochBegan, Known, Outcome, RolledBack
+from stretto.replication.rsm.checkpoint import Assembly, Head, without_sessions
+from stretto.replication.rsm.state import ReplicatedState
+
+_MAX_UNCOMMITTED = 64
+"""The number of entries that a replay commits together. That is faster than one at a time, but keeps their undo data."""
+_REMEDY = "use the service's code, libraries and Python of that time"
+
+
+class Snapshot(Protocol):
+    """The records of a data directory at some time. They can be iterated repeatedly."""
+
+    @property
+    def cluster_id(self) -> bytes: ...
+
+    def __iter__(self) -> Iterator[Message]: ...
+
+
+class Point(NamedTuple):
+    """A position of the log with its time. As a bound, one of the two is 0."""
+
+    position: int = 0
+    time_ns: int = 0
+
+    def is_reached(self, position: int, time_ns: int) -> bool:
+        """Whether an entry with this position and time is at this bound, or after it."""
+        return position >= self.position and time_ns >= self.time_ns
+
+
+END = Point(1 << 63)
+
+
+def origin_of(records: Iterable[Message]) -> tuple[bytes, Point]:
+    """The cluster ID, which only records of the first epoch have, and the point after which the entries begin. Reads only the beginning."""
+    cluster_id, heads = b"", _Heads()
+    for record in records:
+        if isinstance(record, Known) and all(record.first):
+            cluster_id = cluster_id_of(record.first)
+        elif isinstance(record, StoredChunk) and (head := heads.add(record)):
+            return cluster_id, Point(record.position, head.time_ns)
+        elif isinstance(record, Request):
+            break
+    return cluster_id, Point()
+
+
+class _Heads:
+    """Decodes the head of each checkpoint, and nothing else of it."""
+
+    def __init__(self) -> None:
+        self._assembly = Assembly()
+        self._head: Head | None = None
+
+    def add(self, chunk: StoredChunk) -> Head | None:
+        """Take the next chunk. Returns the head of its checkpoint, once that has come."""
+        if not chunk.cursor:
+            self._assembly, self._head = Assembly(), None
+        if self._head is None and (segment := self._assembly.add(chunk.data, chunk.following)):
+            self._head = segment.head
+        return self._head
+
+
+class _Commit(msgspec.Struct, gc=False):
+    """Entries that were committed together, with the position, time and stored outcome of the last. A checkpoint is one without entries."""
+
+    requests: list[Request]
+    position: int
+    time_ns: int
+    outcome: int
+    fingerprint: str = ""
+    """Of the code that has executed them, if it is known."""
+    previous_ns: int = 0
+    """The time before the first."""
+    is_restore: bool = False
+
+
+class _Log:
+    """Iterates the commits in a snapshot. `pending`: the entries after the last one.
+
+    `on_chunk` gets the chunks of checkpoints, and `on_reset` is called where the replica has begun again without a state.
+    """
+
+    def __init__(
+        self, snapshot: Snapshot, on_chunk: Callable[[StoredChunk], None] = lambda chunk: None, on_reset: Callable[[], None] = lambda: None
+    ) -> None:
+        self.pending: list[Request] = []
+        self._snapshot = snapshot
+        self._on_chunk = on_chunk
+        self._on_reset = on_reset
+
+    def __iter__(self) -> Iterator[_Commit]:
+        pending, heads, fingerprint = self.pending, _Heads(), ""
+        done = committed = time_ns = 0
+        for record in self._own_records():
+            if type(record) is Request:
+                pending.append(record)
+            elif type(record) is Committed:
+                committed = record.position
+            elif type(record) is Outcome:
+                requests, previous_ns, fingerprint = pending[: committed - done], time_ns, record.fingerprint or fingerprint
+                del pending[: committed - done]
+                for request in requests:
+                    time_ns = max(time_ns, request.time_ns)
+                done = committed
+                yield _Commit(requests, done, time_ns, record.digest, fingerprint, previous_ns)
+            elif type(record) is RolledBack:
+                del pending[record.position - done :]
+            elif isinstance(record, StoredChunk):
+                self._on_chunk(record)
+                if (head := heads.add(record)) and record.following is None:
+                    pending.clear()
+                    done, committed, time_ns = record.position, record.position, head.time_ns
+                    yield _Commit([], done, time_ns, record.outcome, fingerprint, is_restore=not head.log_bytes and done == 1)
+            elif type(record) is EpochBegan and not record.has_state:
+                pending.clear()
+                done = committed = time_ns = 0
+                self._on_reset()
+
+    def _own_records(self) -> Iterator[Message]:
+        """The records of the snapshot's cluster. A replica that has joined a re-created cluster still has those of the previous one."""
+        records = iter(self._snapshot)
+        if origin_of(self._snapshot)[0] not in (b"", self._snapshot.cluster_id):
+            any(type(record) is EpochBegan and not record.has_state for record in records)
+        return records
+
+
+class _NoService(NullMachine):
+    """Stands in for the service where only the sessions matter. It is its own `Refill`, and keeps nothing of a checkpoint."""
+
+    def past(self) -> Copy:
+        return Copy(b"")
+
+    def refill(self) -> _NoService:
+        return self
+
+    def weight(self, undo: Undo) -> int:
+        return 0
+
+    def add(self, piece: bytes) -> None:
+        pass
+
+    def finish(self) -> None:
+        pass
+
+
+class _Replay:
+    """The state of a snapshot. Iterating `log` loads the checkpoints, and the caller executes the entries of each commit."""
+
+    def __init__(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> None:
+        self.log = _Log(snapshot, self._load, self._reset)
+        self._cluster_id = snapshot.cluster_id
+        self._new_machine = new_machine
+        self._large: dict[bytes, bytes] = {}  # the results of one entry, by their references
+        self._reset()
+
+    def _reset(self) -> None:
+        self.state = ReplicatedState.at_first(self._new_machine(), Limits(), repeats=True)
+        self.state.set_cluster_id(self._cluster_id)
+        self.state.on_large_result = self._large.__setitem__
+
+    def _load(self, chunk: StoredChunk) -> None:
+        try:
+            self.state.replay(chunk)
+        except msgspec.DecodeError as error:
+            raise StrettoError(f"this code cannot read the state at position {chunk.position} ({error}); {_REMEDY}") from None
+
+    def execute(self, request: Request) -> Results | None:
+        """Execute the next entry. Returns its whole results; None if it is refused."""
+        state = self.state
+        results = state.append(request)
+        if self._large:
+            results = results and tuple(self._large.get(result, result) for result in results)
+            self._large.clear()
+        if state.is_sealed:
+            self.commit()
+            return state.results_at(state.log.last)
+        if state.log.last - state.committed >= _MAX_UNCOMMITTED:
+            self.commit()
+        return results
+
+    def commit(self) -> None:
+        position = self.state.log.last
+        self.state.commit_up_to(position, in_view=False)
+        batch = self.state.take_batch()
+        if batch.newer_cluster_version:
+            raise StrettoError(unsupported(batch.newer_cluster_version))
+        if batch.newer_version:
+            raise StrettoError(f"position {position} activates version {batch.newer_version}, which this code lacks; {_REMEDY}")
+        if batch.restore_failure:
+            raise StrettoError(f"this code cannot repeat the restore ({batch.restore_failure}); {_REMEDY}")
+
+    def is_other_code(self, commit: _Commit) -> bool:
+        """Whether other code than this is known to have executed a commit."""
+        return self.state.user_code is not None and commit.fingerprint not in ("", self.state.user_code.fingerprint)
+
+    def check_results(self, commit: _Commit) -> None:
+        """Raise StrettoError unless the results so far are the stored ones. `commit`: the last that was executed."""
+        if results_in(self.state.outcome_at(commit.position)) != results_in(commit.outcome):
+            raise self._difference("results", commit)
+
+    def check_state(self, commit: _Commit) -> None:
+        """As `check_results`, and for the data too. Without both write digests, only the code of that time is trusted."""
+        self.check_results(commit)
+        own = self.state.outcome_at(commit.position)
+        if writes_in(commit.outcome) is None:
+            is_doubtful = self.is_other_code(commit)
+        else:
+            is_doubtful = writes_in(own) is None and (self.is_other_code(commit) or not commit.fingerprint)
+        if is_doubtful or outcomes_differ(own, commit.outcome):
+            raise self._difference("data", commit)
+
+    def _difference(self, what: str, commit: _Commit) -> StrettoError:
+        fault = f"this code does not repeat the stored {what} of the calls up to position {commit.position}"
+        if self.is_other_code(commit):
+            return StrettoError(f"{fault}; {_REMEDY}")
+        cause = "a method depends on a clock, such as time.time(), or on something else outside the service, and cannot be replayed"
+        if commit.fingerprint:
+            return StrettoError(f"{fault}, although it has executed them. Unless a library or Python has changed, {cause}")
+        return StrettoError(f"{fault}; {_REMEDY}. If these are the same, {cause}")
+
+
+# Listing
+
+
+class Entry(msgspec.Struct, gc=False):
+    """A committed entry, with the time at which it was executed."""
+
+    position: int
+    time_ns: int
+    request: Request
+    results: Results | None
+    """None if it has had no effect, since its session was gone or it was a duplicate. Without a service, each is empty."""
+    configuration: Configuration | None
+    """For a configuration entry, the one that it replaces."""
+
+
+class Restore(NamedTuple):
+    """The cluster began at `time_ns`, from a backup whose last entry has the time `backup_ns`."""
+
+    time_ns: int
+    backup_ns: int
+
+
+class Gap(NamedTuple):
+    """The entries after one point, and up to another, are missing."""
+
+    after: Point
+    last: Point
+
+
+class Listing:
+    """Finds each committed entry from `since` until before `until` once, and the gaps between them.
+
+    With `new_machine`, it executes the entries. It raises StrettoError before it gives a result that the replica did not have.
+
+    - `end`: the last committed entry that was seen, which may precede `since`;
+    - `is_complete`: whether `until` was reached;
+    - `uncommitted`: the requests after `end`. They may have been answered.
+    """
+
+    def __init__(self, since: Point, until: Point, new_machine: Callable[[], StateMachine] | None = None) -> None:
+        self.end = Point()
+        self.is_complete = False
+        self.uncommitted: list[Request] = []
+        self._since = since
+        self._until = until
+        self._new_machine = new_machine
+        self._backup_ns: int | None = None
+
+    def read(self, snapshot: Snapshot) -> Iterator[Entry | Restore | Gap]:
+        """Yield what the next snapshot adds. Pass them oldest first, until `is_complete`."""
+        log = _Log(snapshot)
+        for commit in log:  # executing is slow, so first look whether any entry is wanted
+            if commit.requests and commit.position > self.end.position and self._since.is_reached(commit.position, commit.time_ns):
+                log = yield from self._replay(snapshot)
+                break
+            yield from self._pass(commit)
+            if self.is_complete:
+                return
+        self.uncommitted = log.pending
+
+    def _pass(self, commit: _Commit) -> Iterator[Gap]:
+        """Move on to the end of a commit, none of whose entries is listed."""
+        if commit.position <= self.end.position:
+            return
+        end = Point(commit.position, commit.time_ns)
+        if commit.is_restore:
+            self._backup_ns = commit.time_ns
+        elif self._since.is_reached(*end):
+            yield Gap(self.end, end)
+        self.end, self.is_complete = end, self._until.is_reached(end.position + 1, end.time_ns)
+
+    def _replay(self, snapshot: Snapshot) -> Generator[Entry | Restore | Gap, None, _Log]:
+        replay, since, until = _Replay(snapshot, self._new_machine or _NoService), self._since, self._until
+        for commit in replay.log:
+            if not commit.requests:
+                yield from self._pass(commit)
+            state, listed = replay.state, []
+            for position, request in enumerate(commit.requests, commit.position - len(commit.requests) + 1):
+                replaced = state.configuration if request.session == CONFIGURATION else None
+                results = replay.execute(request)
+                if position > self.end.position and since.is_reached(position, state.time_ns):
+                    listed.append(Entry(position, state.time_ns, request, results, replaced))
+            if listed and self._new_machine is not None:
+                replay.check_results(commit)
+            for entry in listed:
+                if until.is_reached(entry.position, entry.time_ns):
+                    self.is_complete = True
+                    break
+                if entry.position == 2 and self._backup_ns is not None and since.position <= 1:
+                    yield Restore(entry.time_ns, self._backup_ns)
+                yield entry
+            if self.is_complete:
+                break
+            if commit.position > self.end.position:
+                self.end = Point(commit.position, commit.time_ns)
+        return replay.log
+
+
+# Rewinding
+
+
+def first_position_at(snapshot: Snapshot, point: Point) -> int | None:
+    """The position of the first entry at or after a point; None unless the snapshot has that entry, and a state before it."""
+    for commit in _Log(snapshot):
+        if point.is_reached(commit.position, commit.time_ns):
+            position, time_ns = commit.position - len(commit.requests), commit.previous_ns
+            for request in commit.requests:
+                position, time_ns = position + 1, max(time_ns, request.time_ns)
+                if point.is_reached(position, time_ns):
+                    return position if position > (2 if point.time_ns else 1) else None  # position 1 may have the time of a backup
+            return None
+    return None
+
+
+class Rewind:
+    """The state before the entry at `position`, which must come from `first_position_at`.
+
+    Only the outcomes next to that state count. Earlier ones may be of the code before an accepted edit, and both digests are cumulative.
+
+    `is_exact`: False if the state lies within a commit of other code. An edit could then change a value that this commit overwrites.
+    """
+
+    def __init__(self, snapshot: Snapshot, position: int, new_machine: Callable[[], StateMachine]) -> None:
+        self.is_exact = True
+        self._replay = _Replay(snapshot, new_machine)
+        self._position = position
+
+    def chunks(self, on_commit: Callable[[int], None] = lambda position: None) -> Iterator[StoredChunk]:
+        """Yield a checkpoint without sessions. Raises StrettoError, possibly after the last chunk, if the replica had another state."""
+        replay, previous = self._replay, None
+        for commit in replay.log:
+            count = self._position - 1 - (commit.position - len(commit.requests))  # of its entries before the position
+            if 0 <= count < len(commit.requests):
+                break
+            self._execute(commit.requests)
+            previous = commit
+            on_commit(commit.position)
+        if previous is not None:
+            replay.check_state(previous)
+        self._execute(commit.requests[:count])
+        replay.commit()
+        replay.state.request_checkpoint(self._position - 1)
+        assembly = Assembly()
+        for chunk in replay.state.pieces():
+            yield without_sessions(chunk, assembly)
+        if count:
+            self._execute(commit.requests[count:])
+            replay.check_state(commit)
+            self.is_exact = not replay.is_other_code(commit)
+
+    def _execute(self, requests: Iterable[Request]) -> None:
+        for request in requests:
+            self._replay.execute(request)
