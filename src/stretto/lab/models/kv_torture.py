@@ -13,6 +13,7 @@ from stretto.services.service import ServiceCodec, operation
 _RECENT = 20
 _ROUNDS_A_SECOND = 1_000_000
 _LARGE_VALUES = 30
+_MAX_CONTENDED_BYTES = 8_000
 
 
 class TorturedStore(KeyValueStore):
@@ -35,11 +36,14 @@ def contended(random: Random, key: int, value: int) -> bytes:
     """One operation of a mix: 35% get, 25% put, 20% append, 12% compare_and_set, 8% delete.
 
     Each written value contains `value`, so that a read shows which write it saw. A compare_and_set expects no value or a recent one.
+    A fifth of the puts repeat it for up to 8 kB, so that calls and results travel in one datagram, in parts and over streams.
     """
     name, written = _key(key), b"%d," % value
     draw = random.random()
     if draw < 0.35:
         return read(key)
+    if draw < 0.40:
+        return _encode("put", (name, written * random.randint(1, _MAX_CONTENDED_BYTES // len(written))))
     if draw < 0.60:
         return _encode("put", (name, written))
     if draw < 0.80:

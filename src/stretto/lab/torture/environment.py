@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -10,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, Durability, Limits, Member, Multicast, Order
+from stretto.core.config import KEYS_VARIABLE, ClusterConfig, Durability, Limits, Member, Multicast, Order
 from stretto.lab.support.netns import NoNetwork
 from stretto.lab.torture.clocks import Clocks, own_clocks
 from stretto.lab.torture.disk import NoDisk, SmallDisk
@@ -136,7 +137,9 @@ def _config(
             sequencers=sequencers,
             durability=durability,
             checkpoint_operations=CHECKPOINT_OPERATIONS,
+            max_datagram_bytes=Limits().max_datagram_bytes,
         )
+    keys = os.environ.get(KEYS_VARIABLE)
     host = host_address if names is None else replica_name
     members = tuple(Member(host(address), _PORT) for address in range(replicas + sequencers))
     return ClusterConfig(
@@ -147,5 +150,6 @@ def _config(
         durability=durability,
         multicast=Multicast("239.83.84.1", _GROUP_PORT),
         limits=Limits(checkpoint_operations=CHECKPOINT_OPERATIONS),
-        security="none",
+        keys=os.path.abspath(keys) if keys else "",
+        security="auto" if keys else "none",
     ).validate()
