@@ -271,6 +271,16 @@ def _datagram_socket(opened: list[socket.socket], family: socket.AddressFamily) 
     return sock
 
 
+def buffer_warning() -> str | None:
+    """The remedy if this machine limits the receive buffers of a node's sockets."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+        allowed = sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2  # Linux doubles the size for its bookkeeping
+    if allowed >= _BUFFER_BYTES:
+        return None
+    return f"sockets may buffer only {allowed} bytes here, so bursts of calls may be dropped: run sysctl net.core.rmem_max={_BUFFER_BYTES}"
+
+
 def _stream_socket(opened: list[socket.socket], family: socket.AddressFamily) -> socket.socket:
     sock = _new_socket(family, socket.SOCK_STREAM)
     opened.append(sock)
