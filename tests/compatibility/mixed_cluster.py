@@ -32,10 +32,10 @@ class MixedCluster:
     def start(self, index, release, *options):
         self.spawn(index, release, "-m", "stretto", "replica", "--index", str(index), "--data", f"{index}.data", *options)
 
-    def bootstrap(self, release):
+    def bootstrap(self, release, *options):
         """Start all replicas, and begin a new cluster."""
         for index in range(self.config.n):
-            self.start(index, release)
+            self.start(index, release, *options)
         wait_for(lambda: self.run(release, "begin").returncode == 0, "the cluster has begun")
 
     def log(self, name):
