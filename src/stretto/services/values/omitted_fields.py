@@ -14,14 +14,13 @@ from copy import copy
 from functools import cache
 from typing import Any
 
-from stretto.services.values.encoding import SCALARS
 from stretto.services.values.records import assign, field_names, keyed_parts, mappings
 from stretto.services.values.walk import COLLECTIONS, objects_in
 
 
 def with_all_fields(value: Any) -> Any:
     """The value, or a copy whose encoding has all fields of its records. In that, an attrs object with a private field is a dict."""
-    if type(value) in SCALARS or not any_lacks_fields(objects_in(value)):
+    if not (groups := objects_in(value)) or not any_lacks_fields(groups):
         return value
     if isinstance(value, mappings()):
         return {key: with_all_fields(item) for key, item in value.items()}

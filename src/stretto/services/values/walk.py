@@ -25,19 +25,20 @@ Expected: TypeAlias = "dict[Any, list[tuple[Reader, Expected]]]"
 """The classes that are expected in one place. Each has readers of the parts that matter, with what is expected of those."""
 
 _FIELD_READER = """
-def read(records):
+def read(records, type=type):
     parts = []
-    {scalars} = int
-    for record in records:{fields}
+    {classes} = int
+    for record in records:
+        if {all_as_before}:
+            continue{fields}
     return parts
 """
 
 _FIELD = """
-        if type({field}) is not {scalar}:
-            if type({field}) in SCALARS:
-                {scalar} = type({field})
-            else:
-                parts.append({field})"""
+        if type({field}) in SCALARS:
+            {last_class} = type({field})
+        else:
+            parts.append({field})"""
 
 
 def unexpected_groups(value: Any, expected: Expected) -> Iterator[list[Any]]:
@@ -71,19 +72,21 @@ def unexpected_groups(value: Any, expected: Expected) -> Iterator[list[Any]]:
                 waiting.append((parts if len(fresh) == len(group) else read([*fresh.values()]), {}))
 
 
-def objects_in(value: Any) -> Iterator[list[Any]]:
-    """The records and other objects within a value, in groups of one class."""
-    return unexpected_groups(value, {})
+def objects_in(value: Any) -> list[list[Any]]:
+    """The records and other objects within a value, in groups of one class. Plain lists and dicts do not count."""
+    if type(value) in SCALARS or (type(value) is dict and _is_built_in(value)):  # as most untyped values are
+        return []
+    return [group for group in unexpected_groups(value, {}) if type(group[0]) not in (list, dict)]
 
 
 def items_of(collections: list[Any]) -> list[Any]:
     """The reader for lists and the like."""
-    return [*collections[0]] if len(collections) == 1 else [*chain.from_iterable(collections)]
+    return collections[0] if len(collections) == 1 and type(collections[0]) is list else [*chain.from_iterable(collections)]
 
 
 def values_of(dicts: list[Any]) -> list[Any]:
     """The reader for dicts."""
-    return items_of([each.values() for each in dicts])
+    return [part for each in dicts for part in each.values()]
 
 
 @cache
@@ -97,12 +100,16 @@ def _reader(kind: Any, dicts: tuple[type, ...]) -> Reader:
 
 
 def _field_reader(names: Iterable[str]) -> Reader:
-    """Generate the reader of the fields that hold no scalar. Remembering each field's last scalar class halves the time."""
+    """Generate the reader of the fields that hold no scalar. Remembering each field's last scalar class saves a third of the time."""
     fields = [f"record.{name}" if name.isidentifier() and not iskeyword(name) else f"getattr(record, {name!r})" for name in names]
-    scalars = [f"scalar_{index}" for index in range(len(fields))]
-    steps = (_FIELD.format(field=field, scalar=scalar) for field, scalar in zip(fields, scalars, strict=True))
+    last_classes = {f"class_{index}": field for index, field in enumerate(fields)}
+    source = _FIELD_READER.format(
+        classes=" = ".join(last_classes),
+        all_as_before=" and ".join(f"type({field}) is {last_class}" for last_class, field in last_classes.items()),
+        fields="".join(_FIELD.format(field=field, last_class=last_class) for last_class, field in last_classes.items()),
+    )
     defined: dict[str, Reader] = {}
-    exec(_FIELD_READER.format(scalars=" = ".join(scalars), fields="".join(steps)), {"__name__": __name__, "SCALARS": SCALARS}, defined)
+    exec(source, {"__name__": __name__, "SCALARS": SCALARS}, defined)
     return defined["read"]
 
 
