@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import count
 
+import attrs
 import pytest
 
 from stretto.core.errors import (
@@ -468,7 +469,12 @@ class Cart:
     items: list[str]
 
 
-@pytest.mark.parametrize("hold", [lambda cart: cart, lambda cart: (cart,), Cart], ids=["list", "tuple", "dataclass"])
+@attrs.define
+class Basket:
+    _items: list[str]
+
+
+@pytest.mark.parametrize("hold", [lambda cart: cart, lambda cart: (cart,), Cart, Basket], ids=["list", "tuple", "dataclass", "private"])
 def test_a_change_after_the_assignment_fails_the_whole_transaction(world, hold):
     def pay(items):
         cart = []
