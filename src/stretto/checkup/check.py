@@ -19,8 +19,8 @@ from stretto.checkup.measuring import measure_links, measure_sync
 from stretto.checkup.responder import answering
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
+from stretto.core.mounts import file_system_of
 from stretto.runtime.admin.metrics import fetch_status
-from stretto.runtime.system.mounts import file_system_of
 
 A = TypeVar("A")
 R = TypeVar("R")

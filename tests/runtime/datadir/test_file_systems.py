@@ -10,10 +10,10 @@ import pytest
 
 from stretto.core.atomic_write import replace_file
 from stretto.core.errors import ConfigurationError
+from stretto.core.mounts import file_system_of
 from stretto.runtime.datadir.ballast import BALLAST
 from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.runtime.system.file_lock import locked_file
-from stretto.runtime.system.mounts import file_system_of
 from stretto.storage.files import NoSpace, StorageFailure
 
 CHUNKS = [bytes([number]) * 100 for number in (1, 2, 3)]

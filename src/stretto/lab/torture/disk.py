@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from stretto.core.errors import StrettoError
-from stretto.runtime.system.mounts import mounts
+from stretto.core.mounts import mounts
 
 _BALLAST = "ballast"
 _FREEZE, _THAW = 0xC0045877, 0xC0045878  # FIFREEZE and FITHAW of linux/fs.h

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.system.mounts import file_system_of
+from stretto.core.mounts import file_system_of
 
 
 def take_lock(descriptor: int, operation: int, path: Path) -> None:
