@@ -15,7 +15,10 @@ import pytest
 from msgspec.structs import replace
 
 from stretto.cli.redis_clusters import REDIS_STORE
+from stretto.cli.serving import is_owner_only
+from stretto.core.errors import ConfigurationError
 from stretto.runtime.net.peer_user import peer_uid, refusal_unless_owner
+from stretto.runtime.net.users import with_password
 from stretto.security.keys import new_keyring, write_keys
 from support.hosting import Processes, local_config
 from support.waiting import wait_for
@@ -51,6 +54,15 @@ def test_own_user_is_served():
     with accepted(socket.socket()) as connection:
         assert peer_uid(connection) == os.geteuid()
         assert refusal(connection) is None
+
+
+def test_gateway_refuses_to_start_if_the_kernel_cannot_tell_users(monkeypatch):
+    config = Mock(keys="cluster.keys")
+    assert is_owner_only(config, with_password(None), insecure=False)
+    monkeypatch.setattr("stretto.runtime.net.peer_user._NETLINK_SOCK_DIAG", 31)  # no such protocol
+    with pytest.raises(ConfigurationError, match="--password-file"):
+        is_owner_only(config, with_password(None), insecure=False)
+    assert not is_owner_only(config, with_password(None), insecure=True)
 
 
 @needs_root
