@@ -135,7 +135,7 @@ def _native_arguments(
     config: ClusterConfig | str | Path, keys: str | Path | None
 ) -> tuple[ProtocolDefinition, ClusterConfig, ServiceLoader]:
     checked = config.validate() if isinstance(config, ClusterConfig) else load_config(config)
-    if keys:
+    if keys := keys or checked.keys:  # the file is read again later, perhaps after a change of directory
         checked = replace(checked, keys=os.path.abspath(keys))
     return catalog.protocol_for(checked), checked, partial(_configured_class, checked.service)
 

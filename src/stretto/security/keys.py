@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
 import stat
 from contextlib import suppress
 from hashlib import blake2b
@@ -24,6 +25,7 @@ import msgspec
 
 from stretto.core.atomic_write import replace_file
 from stretto.core.errors import ConfigurationError
+from stretto.core.mounts import file_system_of
 from stretto.core.roles import Role
 from stretto.core.text_files import read_text
 
@@ -152,15 +154,10 @@ def write_keys(file: Path, keys: Keys, *, new: bool = False) -> None:
 
 
 def read_keys(file: Path) -> Keys:
-    """Read a key file. Raises ConfigurationError if others can read it, or if it is no key file.
-
-    A group of this process may read it: Kubernetes mounts secrets with the mode 0440, for the group of the container.
-    """
+    """Read a key file. Raises ConfigurationError if it is open to others, or if it is no key file."""
     try:
-        found = os.stat(file)
-        allowed = 0o740 if found.st_gid in {os.getegid(), *os.getgroups()} else 0o700
-        if stat.S_ISREG(found.st_mode) and found.st_mode & 0o777 & ~allowed:
-            raise ConfigurationError(f"can be read by others; run: chmod 600 {file}", file=file)
+        if _is_open_to_others(file):
+            raise ConfigurationError(f"can be read by others; {_how_to_close(file)}", file=file)
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None
     text = read_text(file)
@@ -169,6 +166,34 @@ def read_keys(file: Path) -> Keys:
         if isinstance(keys, ClientKey) or keys.used in keys.secrets:
             return keys
     raise ConfigurationError("is not a key file, or is damaged; copy it again, or make one with: stretto keys", file=file)
+
+
+def _is_open_to_others(file: Path) -> bool:
+    """A group of this process may read the file. So may root's, since the ACL of a systemd credential shows as that permission."""
+    found = file.stat()
+    allowed = 0o740 if found.st_gid in {0, os.getegid(), *os.getgroups()} else 0o700
+    return stat.S_ISREG(found.st_mode) and bool(found.st_mode & 0o777 & ~allowed) and not _is_mounted_secret(file)
+
+
+def _is_mounted_secret(file: Path) -> bool:
+    """Docker and Kubernetes mount a secret read-only, from memory or as a single file, and its mode lets the whole container read it.
+
+    That a mount is read-only does not suffice: `ProtectSystem=` shows an ordinary disk that way.
+    """
+    return _is_read_only(file) and (file_system_of(file) in ("tmpfs", "ramfs") or os.path.ismount(file.resolve()))
+
+
+def _is_read_only(file: Path) -> bool:
+    return bool(os.statvfs(file).f_flag & os.ST_RDONLY)
+
+
+def _how_to_close(file: Path) -> str:
+    """The remedy for an open file. A plain chmod would lock this process out of another user's file."""
+    name, user = shlex.quote(str(file)), os.geteuid()
+    where = "its mount is read-only here, so where it is writable, " if _is_read_only(file) else ""
+    if user in (0, file.stat().st_uid):
+        return f"{where}run: chmod 600 {name} (if that has no effect, move it to another file system)"
+    return f"{where}run as root: chown {user} {name} && chmod 600 {name}"
 
 
 def read_keyring(file: Path) -> Keyring:
@@ -200,7 +225,8 @@ def rotated(keyring: Keyring) -> tuple[Keyring, str]:
         added = {**keyring.secrets, newest + 1: secrets.token_bytes(SECRET_BYTES)}
         return msgspec.structs.replace(keyring, secrets=added), f"generation {newest + 1} is added, and not used yet"
     if keyring.used != newest:
-        return msgspec.structs.replace(keyring, used=newest), f"the members encrypt with generation {newest}; give each client a new key"
+        task = "give each client a new key, until stretto status names none that uses an old one"
+        return msgspec.structs.replace(keyring, used=newest), f"the members encrypt with generation {newest}; {task}"
     left = {newest: keyring.secrets[newest]}
     return msgspec.structs.replace(keyring, secrets=left), f"generation {newest} is the only one; clients with older keys are rejected"
 
