@@ -737,3 +737,19 @@ def test_the_backoff_doubles_while_parts_are_lost_soon_after_it(wire):
             wire.now_ns += SECOND_NS
         backoffs.append((wire.now_ns - began_ns) // SECOND_NS)
     assert backoffs == [4, 8, 16, 4]
+
+
+def test_member_names_the_clients_that_the_last_step_of_a_rotation_would_lock_out(wire: Wire) -> None:
+    added = rotated(KEYRING)[0]
+    used = rotated(added)[0]
+    before = wire.member(0, added)
+    for place, name in enumerate(("cron", "renewed", "revoked"), 1_000):
+        wire.client(client_key(KEYRING, Role.READER, name), place).say(0, b"hello")
+    wire.client(KEYRING, 1_003).say(0, b"hello")
+    assert before.channels.names_with_old_keys() == []
+
+    member = wire.member(0, revoked(used, "revoked"))
+    member.channels.last_generations = before.channels.last_generations
+    for place, (keyring, name) in enumerate([(used, "renewed"), (KEYRING, "half-renewed"), (used, "half-renewed")], 2_000):
+        wire.client(client_key(keyring, Role.WRITER, name), place).say(0, b"hello")
+    assert member.channels.names_with_old_keys() == ["cron", "half-renewed"]

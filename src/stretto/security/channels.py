@@ -48,7 +48,7 @@ from stretto.core.roles import Role, address_for
 from stretto.security import parts
 from stretto.security.cookies import COOKIE_BYTES, Cookies
 from stretto.security.frames import OVERHEAD_BYTES, TAG_BYTES, Opener, Sealer
-from stretto.security.keys import ClientKey, Keys, cluster_apart, derive
+from stretto.security.keys import OPERATOR, ClientKey, Keys, cluster_apart, derive
 from stretto.security.layout import (
     ALL,
     BY_STREAM,
@@ -173,11 +173,13 @@ class _Peer:
 
 
 class _Client(NamedTuple):
-    """A client: its process, and what is needed to seal frames for it."""
+    """A client: its process, what is needed to seal frames for it, and the name and generation of its key."""
 
     process: bytes
     secret: bytes
     instance: bytes
+    name: str
+    generation: int
 
     def __repr__(self) -> str:
         """Without the secret."""
@@ -208,6 +210,8 @@ class SecureChannels:
         on_writer: Callable[[Address, str, int], None] = lambda client, name, endpoint: None,
     ) -> None:
         self._on_writer = on_writer
+        self.last_generations: dict[str, int] = {}
+        """By client name, the generation of the key that it last introduced. It outlasts the client, which may run only once a day."""
         self._keys = keys
         self._members = members
         self._owner = owner
@@ -258,6 +262,18 @@ class SecureChannels:
     def clients(self) -> int:
         """How many clients are known."""
         return len(self._clients)
+
+    def names_with_old_keys(self) -> list[str]:
+        """The clients that the next step of a rotation would lock out: a known process of theirs, or their latest, has an old key.
+
+        Holders of the keyring get its new generation with the file, so only their known processes count.
+        """
+        keys = self._keys
+        if isinstance(keys, ClientKey) or len(keys.secrets) == 1:
+            return []
+        seen = [(client.name, client.generation) for client in list(self._clients.values())]  # a copy, since any thread may ask
+        seen += [(name, generation) for name, generation in self.last_generations.copy().items() if name != OPERATOR]
+        return sorted({name for name, number in seen if number in keys.secrets and number < keys.used and not keys.is_revoked(name)})
 
     def retire(self) -> None:
         """Stop opening frames, because new channels replace these."""
@@ -508,7 +524,8 @@ class SecureChannels:
                 self._replace_member(node, process, endpoint)
             else:
                 self._make_room_for(node)
-                self._clients[node] = _Client(process, secret, intro.instance)
+                self._clients[node] = _Client(process, secret, intro.instance, intro.name, intro.generation)
+                self.last_generations[intro.name] = intro.generation
                 self._watch(peer)
                 if intro.role != Role.READER:
                     self._on_writer(node, intro.name, endpoint)

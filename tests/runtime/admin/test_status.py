@@ -19,6 +19,7 @@ from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.runtime.local.cluster import loopback_config
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
+LAGGING = "the cluster's time is 2.5 s behind the clocks, for 50 s more; to catch up at once, which ends leases early, "
 HEALTHY = {"status": "normal", "in_service": True, "view": 4, "leader": 1, "committed": 90, "version": 1}
 
 
@@ -70,7 +71,15 @@ def test_silent_observer_is_not_counted_as_a_replica() -> None:
         ([{}, {}, {"hears_multicast": False}], ["replica 2 receives no multicast, though others do; it is rejoining the group"]),
         ([{"clock_offsets_ms": {"2": -2_500.0}}, {}, {}], ["the clock of replica 2 is 2.5 s behind; let NTP set it"]),
         ([{}, {"time_ahead_s": 3_480.0}, {}], ["the cluster's time is 58 minutes ahead of the clocks, for 19 hours more"]),
-        ([{}, {"time_ahead_s": -2.5}, {}], ["the cluster's time is 2.5 s behind the clocks, for 50 s more"]),
+        ([{}, {"time_ahead_s": -2.5}, {}], [f"{LAGGING}make a backup and restore it"]),
+        (
+            [{"time_ahead_s": -2.5, "fsyncs": 1}] * 3,
+            [f"{LAGGING}stop all replicas and start them again, as with stretto cluster down and up"],
+        ),
+        (
+            [{"old_keys": ["shop"]}, {"old_keys": ["cron", "shop"]}, {}],
+            ["clients still use old keys, which the next stretto keys rotate removes: cron, shop. Give them new keys first"],
+        ),
         ([{"time_ahead_s": None}, {"time_ahead_s": 0.9}, {}], []),
         ([{"busy": {"for_s": 0.02, "with": "waiting for the disk"}}, {}, {}], []),
         (
