@@ -15,9 +15,9 @@ from pathlib import Path
 from threading import Event
 
 import stretto
-from browser import browsing
 from stretto.apps.kv import KeyValueStore
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from support.browser import browsing
 
 
 def call(config_file: Path, done: Event) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
 import msgspec
 import pytest
 
+from stretto.cli.status import show
 from stretto.dashboard.history import MAX_AGE_SECONDS, MAX_EVENTS, MAX_ROWS, History, Latencies, Row
 from stretto.dashboard.server import data, serving_dashboard
 from stretto.runtime.local.cluster import loopback_config
@@ -176,3 +178,42 @@ def test_replica_that_is_cut_off_has_no_serving_role() -> None:
     history = History(CONFIG)
     add(history, 1.0, replies({}, {"cut_off_s": 60}, {"cut_off_s": 0.1}))
     assert [member["role"] for member in json.loads(data(history, 0))["members"]] == ["leader", "cut off", "follower"]
+
+
+CHANGING = {"status": "view change", "view": 1, "cut_off_s": 0.3}
+
+
+@pytest.mark.parametrize(
+    ("changes", "health"),
+    [
+        ([{}, {}, {}], ["3 of 3 serve", "good"]),
+        ([{"last_fsync_s": 2.0}, {}, {}], ["3 of 3 serve", "good"]),
+        ([{}, {}, {"different_data": {"replicas": [0]}}], ["degraded: 3 of 3 serve", "fair"]),
+        ([{"undecided": 7}, {}, {}], ["calls fail", "bad"]),
+        ([None, CHANGING, CHANGING], ["2 of 3 serve", "fair"]),
+        ([None, *[CHANGING | {"cut_off_s": 9.0}] * 2], ["no call completes", "bad"]),
+        ([None, None, CHANGING], ["no call completes", "bad"]),
+    ],
+    ids=["healthy", "minor warning", "different data", "different results", "failover", "endless view change", "minority"],
+)
+def test_the_badge_has_the_severity_of_status(changes: list[dict[str, Any] | None], health: list[str]) -> None:
+    history = History(CONFIG)
+    add(history, 1.0, replies(*changes))
+    page = json.loads(data(history, 0))
+    assert page["health"] == health
+    assert any(severity == "critical" for _, severity in page["warnings"]) == (health[1] == "bad")
+    assert (show(Path("cluster.toml"), lambda: history.state, watch=False, as_json=True) == 0) == (health[1] == "good")
+
+
+def test_two_polls_in_quick_succession_give_no_rate() -> None:
+    history = History(CONFIG)
+    for time_s, queries in ((1.0, 0), (1.007, 1), (2.007, 31)):
+        add(history, time_s, replies(*[{"queries": queries}] * 3))
+    assert [row.reads for row in history.rows] == [None, None, pytest.approx(30)]
+
+
+def test_reads_that_only_a_minority_answers_do_not_count() -> None:
+    history = History(CONFIG)
+    for time_s in (1, 2):
+        add(history, time_s, replies({"queries": 8 * time_s}, None, None))
+    assert history.rows[-1].reads == 0

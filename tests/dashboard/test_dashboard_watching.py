@@ -1,5 +1,6 @@
 """The threads behind the dashboard go on, whatever fails for a while."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
@@ -8,8 +9,11 @@ from msgspec.structs import replace
 from stretto.core.errors import ClusterUnavailable
 from stretto.dashboard import watching
 from stretto.dashboard.history import Latencies
+from stretto.dashboard.server import data
 from stretto.dashboard.watching import Latency, Watcher
 from stretto.runtime.local.cluster import loopback_config
+from stretto.runtime.net.key_file import holding_keys, keys_of
+from stretto.security.keys import new_keyring, write_keys
 from support.waiting import wait_for
 
 
@@ -65,3 +69,19 @@ def test_edited_addresses_count_if_the_members_answer_there(monkeypatch, tmp_pat
     with watcher:
         wait_for(lambda: seen, "it has looked")
     assert seen[0] == (edited if have_moved else config).replicas
+
+
+@pytest.mark.parametrize("new", ["name", "keyring", None])
+def test_a_new_cluster_in_the_same_directory_is_no_quorum_loss(tmp_path, new):
+    file, keyring = tmp_path / "cluster.toml", tmp_path / "cluster.keys"
+    config = replace(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(keyring))
+    file.write_text((replace(config, name="other") if new == "name" else config).to_toml())
+    write_keys(keyring, new_keyring())
+    watcher = Watcher(config, None, file)
+    with holding_keys():
+        keys_of(config)
+        if new == "keyring":
+            write_keys(keyring, new_keyring())
+        watcher._poll()
+    warnings = str(json.loads(data(watcher.history, 0))["warnings"])
+    assert ("names another cluster" in warnings, "rescue" in warnings) == (new is not None, new is None)

@@ -74,6 +74,7 @@ def test_page_outlives_the_dashboard_and_the_cluster(tmp_path, start_stretto):
         assert since_restart()[0] is None, "the line has a gap"
         assert drawn_writes(page).items() >= before.items()
         assert texts(page, "#events li")[-len(events) :] == events
+        assert sum("the dashboard has restarted" in text for text in texts(page, "#events li")) == 1
 
 
 def poll(history: History, config: ClusterConfig, second: int, **last: Any) -> None:
@@ -116,6 +117,12 @@ def test_page_with_scripted_replies(monkeypatch):
             poll(history, config, 4, pid=7)
             wait_for(lambda: len(texts(page, "#events li")) == 3, "it has both events")
             assert page.value(LAST_MARK) == page.value("colour('--bad')")
+
+            poll(history, config, 5, pid=7, undecided=3, leader=2, view=2, orders_for_disks=True)
+            wait_for_title(page, "calls fail")
+            assert page.value("document.getElementById('health').className") == "pill bad"
+            assert texts(page, "#warnings .critical")[0].startswith("calls fail if their results differ")
+            assert texts(page, "#ordering li")[0].startswith("the leader orders: a sync takes several round trips")
 
             with monkeypatch.context() as polls_stop:
                 polls_stop.setattr("stretto.dashboard.server.MAX_AGE_SECONDS", -1)

@@ -65,7 +65,7 @@ def show(
     from rich.live import Live
 
     from stretto.cli.console import Console
-    from stretto.runtime.admin.health import is_whole, warned
+    from stretto.runtime.admin.health import is_healthy, warned
 
     config, members = ask()
     if as_json:
@@ -80,7 +80,7 @@ def show(
                 live.update(_drawn(*ask(), where, more_warnings), refresh=True)
     else:
         Console().print(_drawn(config, members, where, more_warnings))
-    return 0 if all(member["state"] == "running" for member in members) and is_whole(warned(config, members)) else 1
+    return 0 if is_healthy(members, warned(config, members)) else 1
 
 
 def _as_json(source: ConfigSource, config: ClusterConfig, members: Members, more_warnings: Warnings) -> dict[str, Any]:
@@ -129,17 +129,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
     from stretto.runtime.admin.cluster_versions import cluster_versions
     from stretto.runtime.admin.health import observer_warnings, warned
     from stretto.runtime.admin.metrics import spoken_name
-    from stretto.runtime.admin.status import (
-        ask_observers,
-        described,
-        one_round_trip_share,
-        orders_by_placement,
-        orders_for_disks,
-        orders_for_pauses,
-        round_trip_line,
-        slow_followers,
-        timers_of,
-    )
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, ordering_lines, round_trip_line, timers_of
 
     table = Table(box=None, header_style="bold", pad_edge=False)
     for title in ("member", where, "role"):
@@ -161,14 +151,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str, more_warnings: W
         lines.insert(0, Text(history))
     if (share := one_round_trip_share(config, members)) is not None:
         lines.insert(0, Text(round_trip_line(share)))
-    if orders_by_placement(config, members):
-        lines.insert(0, Text("the leader orders: that takes one round trip for clients beside a replica"))
-    if orders_for_disks(config, members):
-        lines.insert(0, Text("the leader orders: a sync takes several round trips, and this way calls do not wait for the slowest disk"))
-    if orders_for_pauses(config, members):
-        lines.insert(0, Text("the leader orders: the machines pause now and then, and this way calls wait only for a majority"))
-    for follower in slow_followers(config, members):
-        lines.append(Text(f"slow path: {spoken_name(config, follower)} responds much later than a majority; check its link and disk"))
+    lines[:0] = map(Text, ordering_lines(config, members))
     if (versions := cluster_versions(members[: config.n], observers)) is not None:
         lines.insert(0, Text(str(versions)))
     return Group(table, *lines)

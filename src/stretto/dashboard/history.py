@@ -16,6 +16,8 @@ MAX_ROWS = 3_600
 MAX_EVENTS = 200
 MAX_AGE_SECONDS = 5.0
 """The age beyond which a poll says nothing about the present. Polls that lie further apart have a gap between them."""
+_MIN_INTERVAL_S = 0.5
+"""The shortest time that gives a rate. After a late poll the next may follow at once, and a single call would look like hundreds."""
 
 Members = Sequence[dict[str, Any]]
 """As `stretto.runtime.admin.status.ask_members` returns them."""
@@ -66,6 +68,10 @@ class History:
         self.events: deque[Event] = deque(maxlen=MAX_EVENTS)
         self.state: tuple[ClusterConfig, Members] = (config, ())
         self.latencies = Latencies()
+        self.started_s = time.time()
+        """By this an open page notices that the dashboard has restarted."""
+        self.replaced_file: str | None = None
+        """The configuration file, while no member replies and it names another cluster."""
         self._leader: tuple[int, int, int] | None = None  # with its epoch and view
         self._statuses: dict[str, MemberStatus] = {}  # those of `state`, by HOST:PORT
         self._added_s = time.monotonic()
@@ -123,7 +129,7 @@ class _Interval(NamedTuple):
         own, which it reads together with them.
         """
         seconds = self.now.uptime_s - self.before.uptime_s
-        return None if before is None or now is None or seconds <= 0 or self.has_restarted else max(0, now - before) / seconds
+        return None if before is None or now is None or seconds < _MIN_INTERVAL_S or self.has_restarted else max(0, now - before) / seconds
 
 
 def _changes(time_s: float, config: ClusterConfig, previous: dict[str, MemberStatus], present: dict[str, MemberStatus]) -> Iterator[Event]:
@@ -147,6 +153,8 @@ def _changes(time_s: float, config: ClusterConfig, previous: dict[str, MemberSta
 def _rates(replicas: Sequence[_Interval]) -> tuple[float | None, float | None, float | None]:
     """Writes, reads and rollbacks per second."""
     reads = [rate for each in replicas if (rate := each.rate(each.before.queries, each.now.queries)) is not None]
+    if reads and sum(each.now.has_replied for each in replicas) <= len(replicas) // 2:
+        reads = [0.0]  # a minority answers the retransmissions of reads that never complete
     rolled_back = [
         rate for each in replicas if (rate := each.rate(each.before.rolled_back_operations, each.now.rolled_back_operations)) is not None
     ]

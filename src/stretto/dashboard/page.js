@@ -12,7 +12,7 @@ const CHARTS = [
 const SPANS = [["5 min", 300], ["15 min", 900], ["1 hour", 3600]];
 const HEIGHT = 190;
 // The colour of each kind of event in the charts. Events often share a second, so the graver ones are drawn later.
-const MARKS = { members: "--quiet", view: "--quiet", back: "--good", lost: "--bad" };
+const MARKS = { gap: "--quiet", members: "--quiet", view: "--quiet", back: "--good", lost: "--bad" };
 const SERVING_ROLES = ["leader", "follower", "sequencer"];
 
 const byId = (id) => document.getElementById(id);
@@ -139,10 +139,17 @@ const isOtherCluster = (data) => seen && (data.digest !== seen.digest || !data.a
 function forget() {
   [table, events, seen] = [[], [], null];
   build([]);
-  for (const id of ["warnings", "figures", "events"]) setChildren(byId(id), []);
+  for (const id of ["warnings", "figures", "ordering", "events"]) setChildren(byId(id), []);
   setRows("members", []);
   showMethods({});
   showTimers({});
+}
+
+// The new process cannot report what has changed while none ran, so the event names the present leader.
+function restartEvent(data) {
+  const leader = data.members.filter((member) => member.role === "leader").sort((a, b) => b.view - a.view)[0];
+  const now = leader ? `replica ${leader.index} leads view ${leader.view}` : "no replica leads";
+  return { time_s: data.latest.time_s, kind: "gap", text: `the dashboard has restarted, and missed what followed ${clock(seen.latest.time_s)}; ${now}` };
 }
 
 // The page keeps its history when the dashboard restarts. The new process begins with an empty row, which makes the gap.
@@ -150,7 +157,8 @@ function take(data) {
   if (!table.length) { columns = data.columns; table = columns.map(() => []); }
   for (const row of data.rows) row.forEach((value, index) => table[index].push(value));
   table.forEach((column) => column.splice(0, column.length - data.max_rows));
-  events = [...events, ...data.events].slice(-data.max_events);
+  const gaps = seen && seen.started_s !== data.started_s ? [restartEvent(data)] : [];
+  events = [...events, ...data.events, ...gaps].slice(-data.max_events);
   if (data.latest.time_s !== seen?.latest.time_s) seenAt = Date.now();
   seen = data;
 }
@@ -189,13 +197,14 @@ function showMembers(data) {
 }
 
 // Without arguments, the cards have no numbers.
-function showFigures({ latest = {}, own_calls_stall, orders_by_placement } = {}) {
-  const latency = (value) => (own_calls_stall ? ["–", "no reply"] : [short(value), "ms"]);
+function showFigures({ latest = {}, own_calls_stall, ordering = [] } = {}) {
+  const latency = (value) => (own_calls_stall ? ["–", "no reply"] : [short(value), latest.time_s && !isKnown("median_ms") ? "not measured" : "ms"]);
   const figures = [
     ["Writes", short(latest.writes), "/ s"], ["Reads", short(latest.reads), "/ s"],
     ["Median latency", ...latency(latest.median_ms)], ["p99 latency", ...latency(latest.p99_ms)],
   ];
-  if (orders_by_placement) figures.push(["Ordered by", "the leader", "faster across zones"]);
+  setChildren(byId("ordering"), ordering.map((line) => element("li", line)));
+  if (ordering.length) figures.push(["Ordered by", "the leader", ""]);
   else if (isKnown("slow_share")) figures.push(["One round trip", short(oneRoundTrip(latest.slow_share)), "%"]);
   setChildren(byId("figures"), figures.map(([title, value, unit]) => {
     const card = element("div");
@@ -222,11 +231,8 @@ function showHealth(health, grade, notice = "") {
 }
 
 function show(data) {
-  const serving = data.members.slice(0, data.replicas).filter((member) => SERVING_ROLES.includes(member.role)).length;
-  if (data.calls_complete) showHealth(`${serving} of ${data.replicas} serve`, serving === data.replicas ? "good" : "fair");
-  else showHealth("no call completes", "bad");
-  byId("warnings").className = data.calls_complete ? "fair" : "";
-  setChildren(byId("warnings"), data.warnings.map((warning) => element("li", warning)));
+  showHealth(...data.health);
+  setChildren(byId("warnings"), data.warnings.map(([text, severity]) => element("li", text, severity)));
   showFigures(data);
   showMembers(data);
   showMethods(data.methods);

@@ -12,10 +12,10 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.hosts import address_text
 from stretto.dashboard.history import MAX_AGE_SECONDS, MAX_EVENTS, MAX_ROWS, History, Members, Row
-from stretto.runtime.admin.health import Seen, completes_calls, warned
+from stretto.runtime.admin.health import Seen, Warned, completes_calls, is_healthy, warned
 from stretto.runtime.admin.member_status import MethodStats
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
-from stretto.runtime.admin.status import described, orders_by_placement, statuses_of, timers_of
+from stretto.runtime.admin.status import described, ordering_lines, statuses_of, timers_of
 from stretto.runtime.net.http_server import JSON, NOT_FOUND, Response, WebServer
 
 _FILES = {
@@ -81,6 +81,32 @@ def _members(config: ClusterConfig, members: Members) -> list[dict[str, Any]]:
     ]
 
 
+def _health(config: ClusterConfig, members: Members, found: list[Warned]) -> tuple[str, str]:
+    """The text of the badge and the title, and its grade: "bad" with a critical warning, else "good" if `stretto status` exits with 0."""
+    if not completes_calls(found):
+        return "no call completes", "bad"
+    if any(kind.severity == "critical" for kind, _ in found):
+        return "calls fail", "bad"
+    seen = Seen(config, members)
+    serving = sum(seen.serves(address) and not seen.is_cut_off(address) for address in range(config.n))
+    text = f"{serving} of {config.n} serve"
+    if is_healthy(members, found):
+        return text, "good"
+    return text if serving < config.n else f"degraded: {text}", "fair"
+
+
+def _verdict(history: History, config: ClusterConfig, members: Members) -> dict[str, Any]:
+    """The cluster's health, and its warnings, each with its severity."""
+    if not members:
+        return {"health": None, "calls_complete": None, "warnings": []}
+    found = warned(config, members)
+    health, warnings = _health(config, members, found), [(text, kind.severity) for kind, text in found]
+    if file := history.replaced_file:  # the advice to rescue the old cluster would mislead
+        health = "another cluster", "bad"
+        warnings = [(f"{file} now names another cluster, and no member of this one replies: restart the dashboard", "critical")]
+    return {"health": health, "calls_complete": completes_calls(found), "warnings": warnings}
+
+
 def data(history: History, after_s: float) -> bytes:
     """The page's data as JSON: the rows and events after `after_s`, and the current value of everything else.
 
@@ -88,7 +114,6 @@ def data(history: History, after_s: float) -> bytes:
     """
     config, members = history.state
     rows = tuple(history.rows) if members else ()
-    found = warned(config, members) if members else []
     return msgspec.json.encode(
         {
             **{key: getattr(config, key) for key in ("name", "protocol", "service", "durability")},
@@ -107,8 +132,8 @@ def data(history: History, after_s: float) -> bytes:
             "methods": _methods(members),
             "timers": timers_of(config, members),
             "replicas": config.n,
-            "orders_by_placement": orders_by_placement(config, members),
-            "calls_complete": completes_calls(found) if members else None,
-            "warnings": [text for _, text in found],
+            "ordering": ordering_lines(config, members),
+            "started_s": history.started_s,
+            **_verdict(history, config, members),
         }
     )

@@ -14,7 +14,9 @@ from stretto.core.config import ClusterConfig, load_config
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.dashboard.history import History, Latencies, Members
 from stretto.runtime.admin.status import ask_present_members
+from stretto.runtime.net.key_file import keys_of
 from stretto.runtime.system.error_policy import Failures
+from stretto.security.keys import read_keys
 
 INTERVAL_SECONDS = 1.0
 _REPLY_TIMEOUT_S = 0.8
@@ -73,7 +75,7 @@ class Watcher:
     def _run(self) -> None:
         due = time.monotonic()
         while not self._ended.wait(max(0.0, due - time.monotonic())):
-            due = max(due + INTERVAL_SECONDS, time.monotonic())
+            due = time.monotonic() + INTERVAL_SECONDS
             try:
                 self._poll()
             except Exception as error:  # threads or sockets may be exhausted for now; the next poll retries
@@ -81,6 +83,8 @@ class Watcher:
 
     def _poll(self) -> None:
         config, members = self._ask(self.history.state[0])
+        is_replaced = self._file is not None and _silent(members) == len(members) and _names_another_cluster(self._file, config)
+        self.history.replaced_file = str(self._file) if is_replaced else None
         self.history.add(time.time(), config, members, self._latency.measured())
 
     def _ask(self, config: ClusterConfig) -> tuple[ClusterConfig, Members]:
@@ -92,6 +96,16 @@ class Watcher:
                 if edited.digest() == config.digest() and edited.members != config.members:
                     asked.append(ask_present_members(edited, _REPLY_TIMEOUT_S))
         return min(asked, key=lambda found: _silent(found[1]))
+
+
+def _names_another_cluster(file: Path, config: ClusterConfig) -> bool:
+    """A new cluster in the same directory may differ from the old one only in its keys."""
+    try:
+        named, ours = load_config(file), keys_of(config)
+        theirs = read_keys(Path(named.keys)) if named.keys else None
+    except ConfigurationError:
+        return False
+    return named.cluster_digest() != config.cluster_digest() or (theirs and theirs.cluster) != (ours and ours.cluster)
 
 
 def _silent(members: Members) -> int:
