@@ -190,6 +190,8 @@ UNMASKED = {
     "beside a model": (Envelope, Envelope(User(name="Ada"), SECRET)),
     "path": (Mount, Mount.model_construct(path=SECRET)),
     "key": (dict[str, User], {SECRET: User(name="Ada")}),
+    "excluded field of a model as a dict": (tuple[User, dict[str, str | list[str]]], (User(name="Ada"), Hidden())),
+    "renamed field": (tuple[User, Struct], (User(name="Ada"), {"NAME": SECRET})),
     "wrong type": (Robot, Robot.model_construct(serial=SECRET)),
 }
 

@@ -60,10 +60,10 @@ def _encode_with_any_keys(value: Any, hook: Callable[[Any], Any]) -> bytes:
 
 
 def _has_sets(value: Any) -> bool:
-    return isinstance(value, set | frozenset) or any(map(_has_sets, _parts(value).values()))
+    return isinstance(value, set | frozenset) or any(map(_has_sets, encoded_parts(value).values()))
 
 
-def _parts(value: Any) -> dict[Any, Any]:
+def encoded_parts(value: Any) -> dict[Any, Any]:
     """As `keyed_parts`, with the names that a struct's fields have in its encoding."""
     if isinstance(value, msgspec.Struct):
         return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
@@ -93,8 +93,8 @@ def _untyped_models(given: Any, arrived: Any) -> Iterator[tuple[Any, dict[Any, A
     """Yield each model, at any depth, that decoding has made a dict of, with that dict."""
     if is_model(type(given)) and isinstance(arrived, dict):
         yield given, arrived
-    elif nested := [(key, part) for key, part in _parts(given).items() if type(part) not in SCALARS]:
-        by_key = {encode_value(key): part for key, part in _parts(arrived).items()}  # a key such as a UUID may have become text
+    elif nested := [(key, part) for key, part in encoded_parts(given).items() if type(part) not in SCALARS]:
+        by_key = {encode_value(key): part for key, part in encoded_parts(arrived).items()}  # a key such as a UUID may have become text
         for key, part in nested:
             yield from _untyped_models(part, by_key.get(encode_value(key)))
 
