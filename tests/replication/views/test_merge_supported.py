@@ -7,6 +7,7 @@ from itertools import permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from stretto.replication.messages import DoViewChange, Request
 from stretto.replication.quorums import Quorums
@@ -74,12 +75,6 @@ def test_an_operation_before_the_sessions_last_one_does_not_return() -> None:
     assert merge_supported(votes, {}, 2) == [request(1, 2), B]
 
 
-def test_more_than_a_majority_of_logs_is_refused() -> None:
-    logs = {0: vote([A]), 1: vote([A]), 2: vote([B]), 3: vote([B])}
-    with pytest.raises(AssertionError, match="supported at once"):
-        merge_supported(logs, {}, 2)
-
-
 @st.composite
 def last_views(draw: st.DrawFn) -> tuple[Quorums, list[DoViewChange], list[Request], list[Request]]:
     """The logs of n replicas after a view: the log it started with, the entries of a superquorum, and other entries of each replica.
@@ -129,3 +124,15 @@ def test_operations_that_may_have_completed_survive_any_majority(
     for order in list(permutations(chosen))[:24]:
         again = merge_supported({replica: votes[replica] for replica in order}, numbers(start[:base]), quorums.merge_support)
         assert start[:base] + again == merged
+
+
+@pytest.mark.parametrize("order", list(permutations(range(4)))[::5])
+def test_a_tie_of_four_votes_goes_to_the_undoubted_ones(order: tuple[int, ...]) -> None:
+    """Of five replicas, four had A first. One of them has gone back to a snapshot in which it had B there."""
+    votes = [vote([A, B]), vote([A, B]), vote([B, A]), replace(vote([B]), is_doubted=True)]
+    assert merge_supported(dict(zip(order, votes, strict=True)), {}, Quorums.of(5).merge_support) == [A, B]
+
+
+def test_of_f_plus_two_votes_enough_may_agree_on_a_log_that_was_given_up() -> None:
+    votes = {0: vote([A], committed=1), 1: vote([B, C]), 2: replace(vote([B, C]), is_doubted=True)}
+    assert merge_supported(votes, numbers([A]), Quorums.of(3).merge_support) == [B, C]

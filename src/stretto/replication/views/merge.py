@@ -45,19 +45,22 @@ def supported(votes: Mapping[int, DoViewChange], base: int, base_hash: bytes, ne
     """The entries after `base`, up to the last position at which at least `needed` of the logs have the same hash.
 
     Of f+2 logs, enough may agree on a log that was given up, or on each of two entries. The entry with more support wins. With five
-    replicas, that can be a tie. Then neither has completed, unless one of the voters has forgotten it.
+    replicas, that can be a tie. Then neither has completed, unless a doubted voter has forgotten it. So the undoubted votes decide.
     """
     logs = [dict(_hashed(vote)) for vote in votes.values()]
+    undoubted = [log for log, vote in zip(logs, votes.values(), strict=True) if not vote.is_doubted]
     kept: list[Request] = []
     running = base_hash
     while True:
-        found = [log[base + len(kept) + 1] for log in logs if base + len(kept) + 1 in log]
+        position = base + len(kept) + 1
+        found = [log[position] for log in logs if position in log]
         at_next = dict(found)
         counts = Counter(summary for summary, _ in found)
-        winners = [summary for summary, count in counts.most_common() if count >= needed and chain(running, at_next[summary]) == summary]
+        winners = [summary for summary, count in counts.items() if count >= needed and chain(running, at_next[summary]) == summary]
         if not winners:
             return kept
-        running = winners[0]
+        trusted = [log[position][0] for log in undoubted if position in log]
+        running = max(winners, key=lambda summary: (counts[summary], trusted.count(summary)))
         kept.append(at_next[running])
 
 
