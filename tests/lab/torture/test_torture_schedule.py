@@ -10,6 +10,7 @@ import pytest
 
 from stretto.lab.torture.schedule import (
     DEGRADATION_KINDS,
+    FORGETFUL_DISK,
     KINDS,
     OF_ALL,
     POWER_CUT,
@@ -144,3 +145,12 @@ def test_degradations_impair_at_most_f_replicas() -> None:
     assert (impaired.may_hit(1), impaired.may_hit(2), impaired.ended) == (False, False, set())
     impaired.back(1)
     assert impaired.may_hit(2)
+
+
+def test_a_disk_forgets_only_while_no_other_replica_recovers() -> None:
+    """A replica that recovers may have lost its disk, and the rule covers only one faulty disk."""
+    impaired = Impaired(3)
+    impaired.recovering.add(1)
+    assert impaired.target_of(fault(FORGETFUL_DISK, 0, disturbs=True)) is None
+    impaired.back(1)
+    assert impaired.target_of(fault(FORGETFUL_DISK, 0, disturbs=True)) == 0

@@ -11,6 +11,7 @@ from time import monotonic_ns
 
 from stretto.lab.torture.clocks import Clocks
 from stretto.lab.torture.disk import SmallDisk
+from stretto.lab.torture.forgetting import LATE_SECONDS, Forgetting
 from stretto.lab.torture.load import Load
 from stretto.lab.torture.namespaces import ALL_MULTICAST, Network, replica_port
 from stretto.lab.torture.ordinary import ORDINARY
@@ -21,6 +22,7 @@ from stretto.lab.torture.schedule import (
     BACKGROUND,
     BACKUP,
     CLOCKS_SET,
+    FORGETFUL_DISK,
     FULL_DISK,
     KINDS,
     MEMBER,
@@ -86,6 +88,7 @@ class Faults:
         self._clocks = clocks
         self._load = load
         self._overload = overload
+        self._forgetting = Forgetting(cluster)
         self._paused_ns: dict[int, int] = {}
         self._over = over
         self._note = note
@@ -110,7 +113,8 @@ class Faults:
                     if await happens(self._over, _POLL_SECONDS):
                         return
                 self.impaired.begin(fault.kind, target, ends=KINDS[fault.kind].ends)  # now, or a degradation could pick it too
-                lasting.create_task(self._restore() if fault.kind == RESTORE else self._inject(fault, target))
+                inject = self._forget if fault.kind == FORGETFUL_DISK else self._inject
+                lasting.create_task(self._restore() if fault.kind == RESTORE else inject(fault, target))
 
     async def watch(self) -> None:
         """Watch for replicas that serve again after a restart, and for replicas that die without a fault. Runs until it is cancelled."""
@@ -152,6 +156,28 @@ class Faults:
             await until_all_run(self._cluster)
         self.causes.append(Cause(fault.kind, Span(began_ns, monotonic_ns())))
 
+    async def _forget(self, fault: ScheduledFault, victim: int) -> None:
+        """Let the victim acknowledge writes together with f holders, and then forget them."""
+        cluster, others, f = self._cluster, [index for index in fault.targets if index != victim], self.impaired.f
+        lagging, holders, began_ns = others[:f], others[f:], monotonic_ns()
+        self.counts[FORGETFUL_DISK] += 1
+        self._note("begun", fault=FORGETFUL_DISK, replicas=[victim, *others])
+        await asyncio.to_thread(self._forgetting.kill, lagging)
+        await self._last(fault, victim)
+        await asyncio.to_thread(self._forgetting.kill, [victim, *holders])
+        self._note("forgotten", replica=victim, loss=await asyncio.to_thread(self._forgetting.damage, victim))
+        for index in (victim, *lagging):
+            await asyncio.to_thread(cluster.restart, index, repair=index == victim)
+        await until_all_run(cluster)
+        await asyncio.sleep(LATE_SECONDS)
+        for index in holders:
+            await asyncio.to_thread(cluster.restart, index)
+        await until_all_run(cluster)
+        for index in (victim, *others):
+            self.impaired.end(index, restarted=True)
+            self._note("ended", fault=FORGETFUL_DISK, replica=index, restarted=True)
+        self.causes.append(Cause(FORGETFUL_DISK, Span(began_ns, monotonic_ns())))
+
     async def _in_background(self, fault: ScheduledFault) -> None:
         """Inject a background fault, and then leave the cluster as much time to return to normal."""
         kind, seconds, began_ns = fault.kind, fault.lasts_ns / 1e9, monotonic_ns()
@@ -188,6 +214,7 @@ class Faults:
             self.failed.append(str(error))
             self._over.set()
         for replica in replicas:
+            self._forgetting.discard_copy(replica)
             self.impaired.end(replica, restarted=False)
             self._note("ended", fault=RESTORE, replica=replica, restarted=False)
         self.causes.append(Cause(RESTORE, Span(began_ns, monotonic_ns())))
@@ -264,6 +291,7 @@ class Faults:
             return False
         if kind in (WIPE, MEMBER):
             wipe(self._cluster.data[replica])
+            self._forgetting.discard_copy(replica)
         if kind == MEMBER:
             self._cluster.replace(replica)
         else:

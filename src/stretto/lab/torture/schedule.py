@@ -35,6 +35,7 @@ class Kind(NamedTuple):
 
 
 POWER_CUT = "power_cut"
+FORGETFUL_DISK = "forgetful_disk"
 WIPE = "wipe"
 FULL_DISK = "full_disk"
 MEMBER = "member"
@@ -47,7 +48,7 @@ OVERLOAD = "overload"
 NO_MULTICAST = "no_multicast"
 BACKGROUND = (OVERLOAD, NO_MULTICAST)
 """The faults that impair no replica. Other faults continue meanwhile, and the cluster must keep serving."""
-OF_ALL = (POWER_CUT, RESTORE)
+OF_ALL = (POWER_CUT, FORGETFUL_DISK, RESTORE)
 """The faults that hit all replicas at once."""
 KINDS = {
     "kill": Kind("the process gets SIGKILL, and is restarted with its disk or else with lost state", 2_000 * MILLISECOND, ends=True),
@@ -58,6 +59,13 @@ KINDS = {
     WIPE: Kind("the process is killed and restarted with an empty disk", 2_000 * MILLISECOND, "durability", ends=True),
     MEMBER: Kind("the process is killed, and a new replica replaces it as a member", 500 * MILLISECOND, "epochs", ends=True),
     POWER_CUT: Kind("all processes are killed at once and restarted with their disks", 1_000 * MILLISECOND, "durability", ends=True),
+    FORGETFUL_DISK: Kind(
+        "f processes are killed, and later the rest; one disk gets an older copy, or loses its log's tail or last segment;"
+        " the replicas that have its last writes start a second after the others",
+        1_000 * MILLISECOND,
+        "durability",
+        ends=True,
+    ),
     FULL_DISK: Kind("its disk is full; the process is restarted if it exited", 1_000 * MILLISECOND, "disks", ends=True),
     "health_checks": Kind("a client connects to its port and resets the connection, 200 times a second", 3_000 * MILLISECOND),
     "few_files": Kind("it can open no other file", 3_000 * MILLISECOND),
@@ -199,7 +207,7 @@ class Impaired:
     def target_of(self, fault: ScheduledFault) -> int | None:
         """The replica that the fault may hit now; None if it has to wait. (The target of a fault of all means nothing.)"""
         impaired = self.faulty.keys() | self.recovering
-        excluded = self.faulty.keys() if fault.disturbs and fault.kind != RESTORE else impaired
+        excluded = self.faulty.keys() if fault.disturbs and fault.kind not in (RESTORE, FORGETFUL_DISK) else impaired
         if fault.kind in OF_ALL:
             return None if excluded else fault.targets[0]
         return next((target for target in fault.targets if target not in excluded and len(impaired | {target}) <= self.f), None)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from stretto.lab.torture.schedule import BACKGROUND, POWER_CUT
+from stretto.lab.torture.schedule import BACKGROUND, FORGETFUL_DISK, POWER_CUT
 
 NO_FAULT = "no fault"
 STARVED = "torture did not run"
@@ -48,17 +48,18 @@ class Stalls(msgspec.Struct):
 
 
 def by_cause(stalls: Iterable[Span], causes: Sequence[Cause]) -> dict[str, Stalls]:
-    """Attribute each stall to the one cause that overlaps most of it. Only power cuts add up: the others leave a majority.
+    """Attribute each stall to the one cause that overlaps most of it. Only faults that kill all add up: the others leave a majority.
 
     A background fault excuses no stall. It is only named, as in "kill + overload".
     """
     background = [cause for cause in causes if cause.name in BACKGROUND]
     causes = [cause for cause in causes if cause.name not in BACKGROUND]
-    cuts = [cause.span for cause in causes if cause.name == POWER_CUT]
+    cuts = [cause for cause in causes if cause.name in (POWER_CUT, FORGETFUL_DISK)]
     found: dict[str, Stalls] = {}
     for stall in stalls:
-        lasted_ns = stall.ended_ns - stall.began_ns
-        overlaps = [(0, NO_FAULT), (stall.covered_ns(cuts), POWER_CUT), *((stall.shared_ns(cause.span), cause.name) for cause in causes)]
+        lasted_ns, covered_ns = stall.ended_ns - stall.began_ns, stall.covered_ns(cut.span for cut in cuts)
+        overlaps = [(0, NO_FAULT), *((covered_ns, cut.name) for cut in cuts if stall.shared_ns(cut.span) > 0)]
+        overlaps += [(stall.shared_ns(cause.span), cause.name) for cause in causes]
         shared_ns, name = max(overlaps, key=lambda overlap: (overlap[1] == STARVED and 2 * overlap[0] > lasted_ns, overlap[0]))
         if during := sorted({cause.name for cause in background if stall.shared_ns(cause.span) > 0}):
             name = " + ".join(during if name == NO_FAULT else [name, *during])
