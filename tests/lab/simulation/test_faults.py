@@ -41,6 +41,7 @@ ELSEWHERE = (
     "skip",
     "low_memory",
     "leader_power_cut",
+    "forgetful_disk",
     "member",
     "old_file",
     "restore",

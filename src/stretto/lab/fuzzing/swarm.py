@@ -19,6 +19,7 @@ from stretto.lab.simulation.faults import (
     APART_FROM_MEMBER,
     CLUSTER_UPGRADE,
     EDIT,
+    FORGETFUL_DISK,
     HARMLESS_EDIT,
     LEADER_POWER_CUT,
     LOW_MEMORY,
@@ -66,7 +67,19 @@ _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
 
-_EXTRAS = (CLUSTER_UPGRADE, EDIT, HARMLESS_EDIT, LEADER_POWER_CUT, LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS)
+_EXTRAS = (
+    CLUSTER_UPGRADE,
+    EDIT,
+    FORGETFUL_DISK,
+    HARMLESS_EDIT,
+    LEADER_POWER_CUT,
+    LOW_MEMORY,
+    MEMBER,
+    NO_MULTICAST,
+    OLD_FILE,
+    RESTORE,
+    *OF_SECONDS,
+)
 """The faults that `_with_extras` draws."""
 
 _SHARE_OF_ALARMS = 0.15
@@ -77,6 +90,9 @@ _SHARE_OF_UPGRADES = 0.3
 
 _SHARE_OF_AIMED_CUTS = 0.6
 """The share of runs with `leader_power_cut`, among those with disks. It is large, since that fault needs a leader that orders."""
+
+_SHARE_OF_FORGETTING, _RETURN_MS = 0.35, 3_000
+"""The share of runs with `forgetful_disk`, among those with disks; and the time after the faults within which all replicas answer."""
 
 _SHARE_OF_SETTLING = 0.7
 """The share of runs whose disks count as slow however fast they are, among those with disks. Only they settle many queries."""
@@ -174,8 +190,10 @@ def draw_spec(
 
 
 def _with_restart_wait(spec: SimulationSpec) -> SimulationSpec:
-    """A copy whose restarted replicas soon trust their disks. The usual wait would outlast most runs."""
+    """A copy whose restarted replicas soon trust their disks. If a disk may forget, they wait until all faults have ended."""
     wait_ms = round(log_uniform(Random(f"restart_wait/{spec.seed}"), 1, 300), 3)
+    if FORGETFUL_DISK in spec.faults:
+        wait_ms = spec.fault_ns // 1_000_000 + _RETURN_MS
     return msgspec.structs.replace(spec, timeouts=msgspec.structs.replace(spec.timeouts, restart_wait_ms=wait_ms))
 
 
@@ -194,7 +212,12 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
-    for name, share in ((LOW_MEMORY, _SHARE_OF_ALARMS), (CLUSTER_UPGRADE, _SHARE_OF_UPGRADES), (LEADER_POWER_CUT, _SHARE_OF_AIMED_CUTS)):
+    for name, share in (
+        (LOW_MEMORY, _SHARE_OF_ALARMS),
+        (CLUSTER_UPGRADE, _SHARE_OF_UPGRADES),
+        (LEADER_POWER_CUT, _SHARE_OF_AIMED_CUTS),
+        (FORGETFUL_DISK, _SHARE_OF_FORGETTING),
+    ):
         if name in possible and (stream := Random(f"{name}/{seed}")).random() < (likely if fixed.faults else share):
             spec = _with_fault(spec, name, stream, fixed)
     slow = Random(f"seconds/{seed}")
@@ -438,7 +461,8 @@ _TRAITS = (
 def cross(spec: SimulationSpec, other: SimulationSpec, random: Random) -> SimulationSpec:
     """A neighbour of `spec`: with the seed of `other`, and perhaps some of its traits."""
     changes = {name: getattr(other, name) for trait in _TRAITS if random.random() < 0.2 for name in trait}
-    return msgspec.structs.replace(spec, seed=other.seed, **changes)
+    crossed = msgspec.structs.replace(spec, seed=other.seed, **changes)
+    return _with_restart_wait(crossed) if FORGETFUL_DISK in crossed.faults else crossed
 
 
 def _draw_disk(random: Random, pace: float) -> DiskTimes:

@@ -18,6 +18,8 @@
 - `slow_disk`, `disk_full`, `failing_sync`, `bit_flip`: of disks. `bit_flip` counts as lost state;
 - `old_copy`: a disk is exchanged for an older copy of it; `damaged_state`: a state changes without an operation. The replica must notice
   that and stop. Both count as lost state;
+- `forgetful_disk`: a disk goes back to an older copy, or loses its log's tail or last segment, and often no peer can tell. It counts as
+  lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
 - `harmless_edit`: the service counts as a user's, so replicas compare their writes, and they restart with edited code that stores the same;
 - `edit`: the edited code stores other data, and is rolled out and taken back at random. It is not injected in runs with `APART_FROM_EDIT`;
@@ -54,7 +56,7 @@ from stretto.lab.simulation.faults.crashes import (
     SequencerRestart,
     Terminate,
 )
-from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
+from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, ForgetfulDisk, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.edits import Edit, HarmlessEdit
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import (
@@ -99,11 +101,14 @@ CLUSTER_UPGRADE = "cluster_upgrade"
 
 LEADER_POWER_CUT = "leader_power_cut"
 
+FORGETFUL_DISK = "forgetful_disk"
+"""A run with this fault needs a `restart_wait_ms` that outlasts its other faults."""
+
 RESTORE = "restore"
 """A run with this fault has two clusters: the original and the restored one."""
 
 EDIT, HARMLESS_EDIT = "edit", "harmless_edit"
-APART_FROM_EDIT = (CLUSTER_UPGRADE, "roll_out", "old_copy", "damaged_state")
+APART_FROM_EDIT = (CLUSTER_UPGRADE, "roll_out", "old_copy", "damaged_state", FORGETFUL_DISK)
 """No edit changes the data in runs with these faults, whose checks need all replicas to have the same."""
 
 OF_SECONDS = ("clocks_set", "sleep", "paused_vm")
@@ -149,6 +154,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     LEADER_POWER_CUT: (LeaderPowerCut,),
     HARMLESS_EDIT: (HarmlessEdit,),
     EDIT: (Edit,),
+    FORGETFUL_DISK: (ForgetfulDisk,),
 }
 """Every fault by its name."""
 

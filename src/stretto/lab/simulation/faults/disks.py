@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from stretto.core.node import COMPACT_NOW
 from stretto.lab.simulation.durable import DurableMachine
-from stretto.lab.simulation.faults.base import Fault, MachineFault
-from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS
+from stretto.lab.simulation.faults.base import MILLISECOND, Fault, MachineFault
+from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS, PowerCut
+from stretto.lab.simulation.world import Machine
+from stretto.lab.support.distributions import log_uniform
+from stretto.storage.format import HEADER_BYTES
 
 
 class DiskFault(MachineFault):
@@ -136,6 +139,85 @@ class OldCopy(DiskFault):
 
     def end(self) -> None:
         """Do nothing: the replica stops."""
+
+
+class _Snapshot(NamedTuple):
+    machine: DurableMachine
+    files: dict[str, bytes]
+    epoch_file: tuple[int, int] | None
+    """See `Members.epoch_file`; None if the members never change."""
+
+
+class ForgetfulDisk(PowerCut):
+    """A replica crashes, alone or with others, and its disk loses synced data. That counts as lost state, for one replica at a time.
+
+    The disk goes back to a snapshot, or loses the end of its newest segment, or all of that segment. The replica may notice, and stop.
+    Often f others have been down just before, and return at once. Together with the forgetful replica, they are a majority.
+    """
+
+    shortest_ns = 10 * MILLISECOND
+
+    _snapshot: _Snapshot | None = None
+    _lagging: list[Machine] | None = None  # None unless the disk is about to forget
+
+    def _candidates(self) -> list[DurableMachine]:
+        able = [machine for machine in self.lifecycle.may_lose_state() if machine.served and isinstance(machine, DurableMachine)]
+        return [] if self.lifecycle.forgetful or self.lifecycle.bootstrapping() else able
+
+    def begin(self) -> dict[str, Any] | None:
+        """Take a snapshot, unless an earlier one is left. Perhaps crash f other replicas."""
+        lifecycle, random, world = self.lifecycle, self.random, self.targets.world
+        if not (candidates := self._candidates()):
+            return None
+        if self._snapshot is None or self._snapshot.machine not in candidates:
+            self._snapshot = self._take_snapshot(random.choice(candidates))
+        victim = self._snapshot.machine
+        others = [machine for machine in lifecycle.may_crash_later() if machine is not victim]
+        self._lagging = self._machines = random.sample(others, min(len(others), random.choice((0, *2 * [len(lifecycle.replicas) // 2]))))
+        for machine in self._lagging:
+            lifecycle.crash(machine)
+        world.at(world.now_ns + int(log_uniform(random, MILLISECOND, 10 * self.shortest_ns)), self._forget, self._lagging)
+        return {"victim": victim.address, "lagging": [machine.address for machine in self._lagging]}
+
+    def _take_snapshot(self, machine: DurableMachine) -> _Snapshot:
+        members = self.targets.members
+        return _Snapshot(machine, machine.disk.copy(), None if members is None else members.epoch_file(machine))
+
+    def _forget(self, lagging: list[Machine], _: Any) -> None:
+        """Crash the victim and often all others, and damage its disk. Copy another disk, which may forget much later."""
+        snapshot, lifecycle, random, members = self._snapshot, self.lifecycle, self.random, self.targets.members
+        if lagging is not self._lagging or snapshot is None or (victim := snapshot.machine) not in (candidates := self._candidates()):
+            return
+        if self._cut([victim] if random.random() < 0.3 else lifecycle.running()) is None:
+            return
+        self._machines = [*self._machines, *lagging]
+        kind = random.choice(("snapshot", "snapshot", "tail", "tail", "segment"))
+        victim.disk.restore(snapshot.files if kind == "snapshot" else self._shortened(victim.disk.copy(), keeps_segment=kind == "tail"))
+        if kind == "snapshot" and members is not None and snapshot.epoch_file is not None:
+            members.restore_epoch_file(victim, snapshot.epoch_file)
+        lifecycle.forget_silently(victim)
+        victim.report("disk forgot", kind=kind)
+        other = random.choice(candidates)
+        self._snapshot = self._take_snapshot(other) if other is not victim and random.random() < 0.5 else None
+        for machine in (victim, *lagging):
+            lifecycle.restart(machine)
+
+    def end(self) -> None:
+        """Restart those that are still down."""
+        self._lagging = None
+        super().end()
+
+    def _shortened(self, files: dict[str, bytes], *, keeps_segment: bool) -> dict[str, bytes]:
+        """These files without the newest segment, or without its end."""
+        newest = max(name for name in files if name.startswith("log-"))
+        content = files.pop(newest)
+        if keeps_segment:
+            files[newest] = content[: max(HEADER_BYTES, len(content) - int(self.draw_strength(20, 20 + len(content))))]
+        return files
+
+    def on_restore(self) -> None:
+        """Discard the snapshot: the manual has operators move the previous cluster's directories away."""
+        self._snapshot = None
 
 
 class BitFlip(DiskFault):

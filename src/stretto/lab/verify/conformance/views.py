@@ -50,6 +50,11 @@ class ViewObserver:
 
         replica.merge = checked_merge
 
+    def forget(self, index: int) -> None:
+        """A replica has lost entries by a fault."""
+        for key in [key for key in self._followers if key[0] == index]:
+            del self._followers[key]
+
     def committed(self, position: int, entry: Any) -> None:
         """Record a committed entry."""
         self._committed[position] = entry
