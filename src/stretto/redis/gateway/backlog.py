@@ -1,6 +1,6 @@
 """The gateway's queue under overload.
 
-A command that was sent cannot be taken back, and Redis clients do not send their timeouts. So the gateway gives the cluster only about
+A command that was sent cannot be taken back, and Redis clients do not send their timeouts. So the gateway gives the cluster at most
 250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up. The gateway's
 own calls do not time out, so the rule for overload in its cluster's client would never apply.
 
@@ -19,8 +19,8 @@ MIN_WINDOW, INITIAL_WINDOW = 16, 32
 """Limits on the calls that are outstanding."""
 OLDEST_EVERY = 16
 """One in this many calls is the oldest, even while the newest leave first."""
-_TARGET_S = 0.25
-"""The round trip above which the window shrinks."""
+_MIN_TARGET_S, _TARGET_S = 0.1, 0.25
+"""The bounds of the round trip above which the window shrinks."""
 _DEFAULT_TIMEOUT_S = 10.0
 _OVERLOAD_S = 1.0
 """A window that stays full for this long is overloaded. A shorter queue may be a burst."""
@@ -79,7 +79,7 @@ class Backlog:
     def release(self, took_s: float) -> None:
         """A call has ended, this long after it entered the window. Adapt the window, and fill it."""
         self._outstanding -= 1
-        if took_s > _TARGET_S:
+        if took_s > self._target_s:
             self._window = max(MIN_WINDOW, min(self._window - 1, self._outstanding))
         elif self._waiting:
             self._window += 1
@@ -92,6 +92,11 @@ class Backlog:
                 self._is_draining = False
         if self._outstanding < self._window and not self._waiting:
             self._full_since_s = None
+
+    @property
+    def _target_s(self) -> float:
+        """The round trip above which the window shrinks. A call that is sent must end well within its client's timeout."""
+        return _TARGET_S if self._full_since_s is None else min(max(self._timeout_s / 4, _MIN_TARGET_S), _TARGET_S)
 
     def _next(self) -> int:
         self._dequeued += 1
