@@ -41,7 +41,7 @@ class NamedCalls:
             except _UNDECODABLE:
                 continue
             return f'"method":"{method}","arguments":{arguments}{"" if result is None else self._result(codec, method, result)}'
-        name = name_in(operation) if self._codecs else ""  # any other operation may begin with a user's data
+        name = name_in(operation)
         if name.startswith(CALL_PREFIX):
             with suppress(*_UNDECODABLE):
                 parameters = ("is_held",) if name.endswith(HELD_SUFFIX) else ("key", "due_ns", "delay_s")

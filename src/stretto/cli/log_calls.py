@@ -81,7 +81,9 @@ class _Printer:
             callers: dict[int, str] = {}
             for found in self._listing.read(snapshot):
                 if isinstance(found, Entry):
-                    self._first, self._last = self._first or found, found
+                    self._last = found
+                    if self._first is None or not self._first.time_ns:  # the first entries of a cluster have no time
+                        self._first = found
                     yield from self._lines_of(found, snapshot, callers)
                 elif isinstance(found, Restore):
                     yield _event(1, found.time_ns, "restore", {"state_of": time_text(found.backup_ns)})

@@ -347,14 +347,20 @@ class Listing:
 
 
 def first_position_at(snapshot: Snapshot, point: Point) -> int | None:
-    """The position of the first entry at or after a point; None unless the snapshot has that entry, and a state before it."""
+    """The position of the first entry at or after a point; None unless the snapshot has that entry, and a state before it.
+
+    The first entries of a cluster have no time, or that of its backup. They do not show that the cluster existed at an earlier time.
+    """
+    initial_ns = 0
     for commit in _Log(snapshot):
+        if commit.is_restore:
+            initial_ns = commit.time_ns
         if point.is_reached(commit.position, commit.time_ns):
-            position, time_ns = commit.position - len(commit.requests), commit.previous_ns
-            for request in commit.requests:
-                position, time_ns = position + 1, max(time_ns, request.time_ns)
-                if point.is_reached(position, time_ns):
-                    return position if position > (2 if point.time_ns else 1) else None  # position 1 may have the time of a backup
+            time_ns = commit.previous_ns
+            for position, request in enumerate(commit.requests, commit.position - len(commit.requests) + 1):
+                if point.is_reached(position, max(time_ns, request.time_ns)):
+                    return position if (time_ns > initial_ns if point.time_ns else position > 1) else None
+                time_ns = max(time_ns, request.time_ns)
             return None
     return None
 

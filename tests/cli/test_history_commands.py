@@ -1,0 +1,365 @@
+"""`stretto log calls` and `stretto backup rewind`, on directories that are written as a replica does."""
+
+import json
+import shutil
+import sys
+import time
+from importlib import invalidate_caches
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from stretto.catalog import protocol_for, service, service_class
+from stretto.cli.main import run
+from stretto.core.cluster_version import CLUSTER_VERSION
+from stretto.core.config import ClusterConfig, Limits, Member
+from stretto.core.roles import Role, address_for
+from stretto.replication.group import cluster_id_of
+from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Request
+from stretto.replication.records import Known, Outcome
+from stretto.replication.rsm.config_entries import encode_configuration
+from stretto.replication.rsm.schema import with_schema
+from stretto.replication.rsm.sessions import session_from_results
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.runtime.datadir import ballast
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.datadir.history import CLUSTER_ID, snapshots_in
+from stretto.services.service import ServiceCodec
+from stretto.testing import read_backup
+
+SOURCE = """
+import time
+from pydantic import SecretStr
+from stretto import Map, Service, operation
+
+class Notes(Service):
+    def __init__(self) -> None:
+        self.notes = Map[str, str]()
+
+    @operation
+    def save(self, key: str, text: str) -> int:
+        self.notes[key] = text
+        return len(self.notes)
+
+    @operation
+    def erase(self, key: str) -> str:
+        return self.notes.pop(key)
+
+    @operation
+    def echo(self, secret: SecretStr, data: list[bytes]) -> SecretStr:
+        print("a service may print")
+        return secret
+"""
+CONFIG = ClusterConfig((Member("127.0.0.1", 7_000),), service="history_notes:Notes", name="notes")
+CRON = address_for(Role.WRITER, 1)
+NOON_NS = 1_799_150_400 * 10**9
+"""2027-01-05T12:00Z. The entry at position N is N seconds later."""
+
+
+def install(source):
+    for name in [name for name in sys.modules if name.startswith("history_notes")]:
+        del sys.modules[name]
+    Path("history_notes.py").write_text(source)
+    invalidate_caches()
+
+
+class Writer:
+    """Writes the directory `data`. Its calls begin at position 3."""
+
+    def __init__(self, first=(1,), *, is_observer=False, restores=None):
+        self.known = [] if is_observer else [Known(first, first)]
+        self.disk = Disk(Path("data"), protocol_for(CONFIG), CONFIG, 0, (CONFIG.cluster_digest(), 0) if is_observer else None)
+        self.state = self._new_state(cluster_id_of(first))
+        self.state.persist = self.disk.persist
+        self.disk.history.note_caller(CRON, "cron", "10.0.0.9:4000")
+        if is_observer:
+            self.disk.begin_observing()
+            self.disk.keep(CLUSTER_ID, self.state.cluster_id)
+        for record in self.known:
+            self.disk.persist(record)
+        if restores:
+            self.state.begin_with(restores.cluster_id, restores.records())
+        self.configure(cluster_version=CLUSTER_VERSION, number_floor=5 if restores else 0)
+        self.disk.persist(self._outcome())
+        self.session = session_from_results(self.append(OPEN_SESSION, ()))
+
+    def _new_state(self, cluster_id):
+        state = ReplicatedState.at_first(service(CONFIG.service)(), Limits())
+        state.set_cluster_id(cluster_id)
+        return state
+
+    def _outcome(self, **fields):
+        return Outcome(self.state.outcome_at(self.state.committed), None, self.state.user_code.fingerprint, **fields)
+
+    def append(self, session, operations, *, client=CRON, commits=True):
+        position = self.state.log.last + 1
+        results = self.state.append(Request(client, session, position, NOON_NS + position * 10**9, position, operations))
+        if commits:
+            self.state.commit_up_to(position)
+        self.disk._store.sync()
+        return results
+
+    def configure(self, **changes):
+        wanted = with_schema(msgspec.structs.replace(self.state.configuration, **changes), self.state.machine)
+        self.append(CONFIGURATION, (encode_configuration(wanted),))
+
+    def call(self, method, *arguments, session=None, **options):
+        self.append(session or self.session, (ServiceCodec(service_class(CONFIG.service)).encode(method, arguments),), **options)
+
+    def save(self, *keys, **options):
+        for key in keys:
+            self.call("save", key, "true", **options)
+
+    def checkpoint(self):
+        self.state.request_checkpoint(self.state.committed)
+        self.disk.replace([*self.known, *self.state.records(), self._outcome()])
+
+    def accept_edit(self, source):
+        """Replay the log with other code, as a start after a crash does."""
+        install(source)
+        records, self.state = [*self.state.records()], self._new_state(self.state.cluster_id)
+        for record in records:
+            self.state.replay(record)
+        self.state.persist = self.disk.persist
+        self.disk.persist(self._outcome())
+
+
+@pytest.fixture
+def new_writer(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.setattr(ballast, "_RESERVE_BYTES", 1 << 20)
+    Path("cluster.toml").write_text(CONFIG.to_toml())
+    install(SOURCE)
+    writers = []
+
+    def new(*arguments, **options):
+        if writers:
+            writers.pop().disk.close()
+        writers.append(Writer(*arguments, **options))
+        return writers[0]
+
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "PST8")
+        time.tzset()
+        yield new
+    time.tzset()
+    writers.pop().disk.close()
+    sys.modules.pop("history_notes", None)
+
+
+@pytest.fixture
+def writer(new_writer):
+    return new_writer()
+
+
+@pytest.fixture
+def calls(capsys):
+    def listed(*options, status=0):
+        capsys.readouterr()
+        assert run(["log", "calls", "data", *options]) == status
+        output = capsys.readouterr()
+        return [json.loads(line) for line in output.out.splitlines()], output.err
+
+    return listed
+
+
+@pytest.fixture
+def rewind(capsys):
+    def rewound(before, directory="data"):
+        """The notes before a call, or the error."""
+        Path("before.backup").unlink(missing_ok=True)
+        if run(["backup", "rewind", str(directory), "before.backup", "--before", str(before)]):
+            assert not [*Path().glob("*before.backup*")]
+            return capsys.readouterr().err
+        return read_backup("before.backup", service_class(CONFIG.service))["notes"]
+
+    return rewound
+
+
+def positions(listing):
+    return [line["position"] for line in listing[0]]
+
+
+def test_a_line_has_the_local_time_the_key_and_the_arguments_by_name(writer, calls, capsys):
+    writer.call("save", "Müller", "paid")
+    assert run(["log", "calls", "data"]) == 0
+    output = capsys.readouterr()
+    assert output.out == (
+        '{"position":3,"time":"2027-01-05T04:00:03.000000-08:00","key":"cron","from":"10.0.0.9:4000",'
+        '"method":"save","arguments":{"key":"Müller","text":"paid"}}\n'
+    )
+    assert output.err == "listed from position 1 (2027-01-05T04:00:01.000000-08:00) to position 3 (2027-01-05T04:00:03.000000-08:00)\n"
+
+
+@pytest.mark.parametrize(("since", "until"), [("4", "7"), ("2027-01-05T04:00:04", "2027-01-05T12:00:07Z")])
+@pytest.mark.parametrize("options", [(), ("--results",)])
+def test_bounds_are_positions_or_times_across_checkpoints(writer, calls, since, until, options):
+    for key in "abcdef":
+        writer.save(key)
+        writer.checkpoint()
+    listing = calls("--since", since, "--until", until, *options)
+    assert (positions(listing), "warning" in listing[1]) == ([4, 5, 6], False)
+
+
+def test_results_errors_and_large_results_are_shown(writer, calls):
+    writer.call("save", "a", "x" * 5_000)
+    writer.call("erase", "a")
+    writer.call("erase", "a")
+    saved, erased, failed = calls("--results")[0]
+    assert (saved["result"], erased["result"], failed["error"][0]) == (1, "x" * 5_000, "OperationFailed")
+
+
+def test_secrets_are_masked_unless_the_listing_is_raw(writer, calls):
+    from pydantic import SecretStr
+
+    writer.call("echo", SecretStr("hunter2"), [b"FLUSHALL", b"\xff"])
+    [line], errors = calls("--results")
+    assert (line["arguments"], line["result"]) == ({"secret": "**********", "data": ["RkxVU0hBTEw=", "/w=="]}, "**********")
+    assert "a service may print" in errors
+    Path("cluster.toml").unlink()
+    [line], errors = calls()
+    assert (line["method"], line["arguments"], "--raw" in errors) == ("echo", None, True)
+    assert calls("--raw")[0][0]["arguments"] == ["hunter2", ["FLUSHALL", {"base64": "/w=="}]]
+
+
+@pytest.mark.parametrize(
+    "operation", [b"\xc1", b"\x92\xa4save\x01", b"\x91" * 5_000, b"\x92\xa4save\x81\x81\x01\x02\xd4\x01\x02", b"\x91\xa7timer x"]
+)
+@pytest.mark.parametrize("options", [("--results",), ("--raw", "--results")])
+def test_a_malformed_call_has_a_line(writer, calls, operation, options):
+    writer.append(writer.session, (operation,))
+    assert positions(calls(*options)) == [3]
+
+
+def test_a_request_of_a_dropped_session_is_marked(writer, calls):
+    writer.checkpoint()
+    writer.save("a", session=writer.session + 1)
+    writer.save("a")
+    assert [line.get("refused") for line in calls()[0]] == [True, None]
+
+
+def test_what_is_missing_gets_a_warning(writer, calls, rewind):
+    for key in "abc":
+        writer.save(key)
+        writer.checkpoint()
+    shutil.rmtree(snapshots_in(Path("data"))[1])
+    writer.save("d", client=CRON + 1)
+    writer.save("e", commits=False)
+    listing = calls()
+    assert positions(listing) == [3, 5, 6]
+    for warning in ("lacks the calls after position 3 ", "later requests are not listed (1)", "key of some requests is not known (1)"):
+        assert warning in listing[1]
+    assert "lacks the calls" not in calls("--since", "5")[1]
+    for point in (1, 4, "2027-01-05T04:00:03.5", 7, "2001-01-01"):
+        assert "has no committed call" in rewind(point)
+    assert [*rewind(5)] == [*rewind("2027-01-05T04:00:04.5")] == ["a", "b"]
+
+
+def test_a_damaged_snapshot_is_a_gap(writer, calls):
+    for key in "abc":
+        writer.save(key)
+        writer.checkpoint()
+    next(snapshots_in(Path("data"))[1].glob("checkpoint-*")).write_bytes(b"damage")
+    listing = calls()
+    assert (positions(listing), "left out the files" in listing[1], "lacks the calls" in listing[1]) == ([3, 5], True, True)
+
+
+def test_a_restore_and_an_upgrade_have_lines(new_writer, calls, rewind):
+    install(SOURCE + "    version = 2\n")
+    (previous := new_writer()).save(*"abcd")
+    Path("data").rename("old")
+    writer = new_writer((2,), restores=previous.state)
+    writer.configure(version=2)
+    listing, errors = calls()
+    assert [(line["position"], line["event"], line.get("version")) for line in listing] == [(1, "restore", None), (4, "upgrade", 2)]
+    assert "warning" not in errors
+    install(SOURCE)
+    assert [*rewind(4)] == [*"abcd"]
+
+
+def test_a_rewind_within_a_commit_has_no_sessions(writer, rewind):
+    writer.call("save", "a", "erased secret", commits=False)
+    writer.call("erase", "a", commits=False)
+    writer.save("b")
+    assert rewind(4) == {"a": "erased secret"}
+    assert rewind(5) == {}
+    assert b"erased secret" not in Path("before.backup").read_bytes()
+
+
+@pytest.mark.parametrize("commits", [True, False])
+@pytest.mark.parametrize(("edit", "what"), [(("] = text", "] = 'invented'"), "data"), (("return len", "return 1 + len"), "results")])
+def test_code_that_does_not_repeat_the_past_is_refused(writer, calls, rewind, edit, what, commits):
+    writer.save("a", commits=commits)
+    writer.save("b")
+    install(SOURCE.replace(*edit))
+    assert f"does not repeat the stored {what}" in rewind(4)
+    assert positions(calls("--results", status=int(what == "results"))) == ([] if what == "results" else [3, 4])
+    assert positions(calls()) == [3, 4]
+
+
+def test_an_accepted_edit_does_not_rewrite_the_past(writer, rewind):
+    edited = SOURCE.replace("] = text", "] = 'invented'")
+    writer.save("a", "b")
+    writer.accept_edit(edited)
+    writer.save("c")
+    writer.disk.replace([*writer.known, *writer.state.records(), writer._outcome()])  # it repeats the calls
+    assert "use the service's code" in rewind(4)
+    assert rewind(5) == {"a": "invented", "b": "invented"}
+    install(SOURCE)
+    assert rewind(4) == {"a": "true"}
+    assert "use the service's code" in rewind(5)
+
+
+def test_a_service_that_stores_a_clock_is_told_so(new_writer, rewind):
+    install(SOURCE.replace("] = text", "] = str(time.perf_counter_ns())"))
+    new_writer().save("a", "b")
+    assert "depends on a clock" in rewind(4)
+
+
+@pytest.mark.parametrize("mark", ["file", "verdict"])
+def test_distrusted_data_is_not_rewound(writer, rewind, mark):
+    writer.save("a", "b")
+    writer.checkpoint()
+    if mark == "file":
+        writer.disk.distrust("outvoted")
+        assert "never had" in rewind(4, snapshots_in(Path("data"))[0])
+    else:
+        writer.disk.persist(writer._outcome(is_outvoted=True))
+        writer.checkpoint()
+    assert "never had" in rewind(4)
+
+
+def test_the_files_of_another_cluster_are_refused(writer, calls, rewind):
+    writer.save("a", "b")
+    Path("cluster.toml").write_text(msgspec.structs.replace(CONFIG, name="other").to_toml())
+    assert "another name" in rewind(4)
+    assert "another name" in calls(status=2)[1]
+
+
+def test_only_the_latest_cluster_of_an_observer_counts(new_writer, calls, rewind):
+    new_writer(is_observer=True).save("old", "older", "oldest")
+    new_writer((2,), is_observer=True).save("new", "newer")
+    listing, [earlier] = calls(), snapshots_in(Path("data"))
+    assert (positions(listing), f"left out {earlier}" in listing[1]) == ([3, 4], True)
+    assert ([*rewind(4)], [*rewind(4, earlier)]) == (["new"], ["old"])
+    assert "has no committed call" in rewind(5)
+
+
+def test_a_rescue_takes_the_best_copy_of_an_observer(new_writer):
+    new_writer(is_observer=True).save("a", "b")
+    new_writer(is_observer=True).save("a")  # it is stopped before it has caught up
+    shutil.copytree("data", "stopped")
+    assert run(["backup", "rescue", "stopped", "last.backup"]) == 0
+    assert [*read_backup("last.backup", service_class(CONFIG.service))["notes"]] == ["a", "b"]
+
+
+def test_wrong_use(writer, calls):
+    assert "neither a position nor a time" in calls("--since", "yesterday", status=2)[1]
+    shutil.rmtree("data")
+    Path("data").mkdir()
+    assert "holds no replica data" in calls(status=2)[1]
+    Path("cluster.toml").write_text(msgspec.structs.replace(CONFIG, durability="memory").to_toml())
+    assert "neither a log nor a history" in calls(status=2)[1]

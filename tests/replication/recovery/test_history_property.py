@@ -1,0 +1,195 @@
+"""Histories of simulated clusters under faults: each acknowledged call is listed once or in a gap, and each rewind is exact."""
+
+import os
+import shutil
+from collections import Counter, defaultdict
+from functools import partial
+from itertools import count
+from random import Random
+
+import pytest
+
+from stretto import Cell, Map, Service, operation
+from stretto.catalog import protocol
+from stretto.cli.history import DirectoryHistory
+from stretto.core.config import Limits
+from stretto.lab.simulation import run
+from stretto.lab.simulation.disk import Disk
+from stretto.lab.simulation.faults.base import Strength
+from stretto.lab.simulation.spec import SimulationSpec
+from stretto.replication.recovery.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.storage.store import Store
+
+SEEDS = int(os.environ.get("STRETTO_SEEDS", "2"))
+FAULTS = {
+    "crashes": ("loss", "reordering", "partition", "restart", "kill", "terminate", "power_cut"),
+    "members": ("reordering", "kill", "member", "restore"),
+}
+
+
+class Ledger(Service):
+    def __init__(self) -> None:
+        self.total = Cell[int](0)
+        self.latest = Map[int, tuple[int, int, int]]()
+
+    @operation
+    def book(self, number: int) -> int:
+        self.total.value = (31 * self.total.value + number) % 1_000_003
+        self.latest[number % 5] = number, self.now_ns, self.random.getrandbits(30)
+        return self.total.value
+
+
+new_machine = partial(ServiceMachine, Ledger)
+
+
+class Witness:
+    """Notes what the replicas have committed, and writes each simulated disk with its history to a directory."""
+
+    def __init__(self, root, monkeypatch):
+        self.committed = defaultdict(dict)  # by cluster ID and position: the request, its results, and the state after it
+        self.directories = {}  # with their cluster IDs
+        self._root = root
+        self._states = {}  # by the hash of the log
+        self._snapshots = defaultdict(list)
+        self._cluster_ids = {}
+        append, commit, wipe = ReplicatedState.append, ReplicatedState.commit_up_to, Disk.wipe
+
+        def appending(state, request):
+            results = append(state, request)
+            self._states[state.log.last_hash] = state.machine.snapshot()
+            return results
+
+        def committing(state, position, **options):
+            if state.is_sealed and position == state.log.last:
+                self._states[state.log.last_hash] = None  # a configuration runs only now
+            if state.persist is not None:
+                self._cluster_ids[state.persist.__self__.disk] = state.cluster_id
+            for each in range(state.committed + 1, position + 1):
+                found = state.log.entry_at(each), state.results_at(each), self._states.get(state.log.hash_at(each))
+                self.committed[state.cluster_id].setdefault(each, found)
+            commit(state, position, **options)
+
+        def wiping(disk):
+            self.write(disk)
+            wipe(disk)
+
+        def open_store(disk, **options):
+            def keep(names):
+                if store is not None:  # a start finds only removed files that a crash has brought back, and those were kept before
+                    self._snapshots[disk].append({name: disk.read(name) for name in names})
+
+            store = None
+            store = Store(disk, **options, keep=keep)
+            return store
+
+        monkeypatch.setattr(ReplicatedState, "append", appending)
+        monkeypatch.setattr(ReplicatedState, "commit_up_to", committing)
+        monkeypatch.setattr(Disk, "wipe", wiping)
+        monkeypatch.setattr(run, "Store", open_store)
+
+    def write(self, disk):
+        snapshots, cluster_id = self._snapshots.pop(disk, []), self._cluster_ids.pop(disk, None)
+        if cluster_id is None:
+            return
+        directory = self._root / str(len(self.directories))
+        self.directories[directory] = cluster_id
+        named = {f"history/{number:010}-20270105T000000Z-20270105T000000Z": files for number, files in enumerate(filter(None, snapshots))}
+        for path, files in {".": {name: disk.read(name) for name in disk.names()}, **named}.items():
+            (directory / path).mkdir(parents=True)
+            for name, content in (files | {"cluster-id": cluster_id}).items():
+                (directory / path / name).write_bytes(content)
+
+
+def simulate(name, faults, seed, root):
+    """Returns the witness, and the result of each acknowledged call."""
+    limits = Limits(checkpoint_operations=24, max_sessions=6)
+    load = {"clients": 3, "sessions": 6, "operations": 200, "think_ns": 5_000_000, "fault_ns": 1_000_000_000}
+    strengths = {fault: Strength(frequency=0.2, duration=0.3) for fault in faults if fault not in ("member", "restore", "reordering")}
+    spec = SimulationSpec(name, **load, durability="disk", faults=faults, strengths=strengths, seed=seed, limits=limits)
+    codec, numbers = ServiceCodec(Ledger), count()
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        witness = Witness(root, monkeypatch)
+        simulation = run.Simulation(spec, protocol(name), new_machine, lambda random: codec.encode("book", (next(numbers),)))
+        assert simulation.run().violation is None
+        for machine in simulation.world.machines.values():
+            if machine.durable:
+                if not machine.crashed:
+                    machine._store.sync()  # the last commit positions
+                witness.write(machine.disk)
+    return witness, {call.operation: call.result for call in simulation.history if call.result is not None}
+
+
+def listed(directory, since, machine=None):
+    listing = Listing(since, END, machine)
+    return [found for snapshot in DirectoryHistory(directory, None).snapshots(since) for found in listing.read(snapshot)], listing.end
+
+
+def rewound(directory, point):
+    for snapshot in DirectoryHistory(directory, None).snapshots(point, only_earlier=True):
+        if position := first_position_at(snapshot, point):
+            state = ReplicatedState.at_first(new_machine(), Limits())
+            for chunk in Rewind(snapshot, position, new_machine).chunks():
+                state.replay(chunk)
+            assert (state.committed, state.sessions.records) == (position - 1, {})
+            return position, state.machine.snapshot()
+    return None
+
+
+def check_directory(directory, committed, acknowledged, random, seen):
+    """Returns the acknowledged calls that it lists or reports as missing."""
+    found, end = listed(directory, Point(), new_machine)
+    entries = [each for each in found if isinstance(each, Entry)]
+    missing = [position for each in found if isinstance(each, Gap) for position in range(each.after.position + 1, each.last.position + 1)]
+    first = min(committed)  # 2 after a restore
+    assert sorted(position for position in [*missing, *(each.position for each in entries)] if position >= first) == [
+        *range(first, end.position + 1)
+    ]
+    calls = Counter()
+    for entry in entries:
+        request, results, _ = committed[entry.position]
+        assert entry.request == request
+        if entry.configuration is None:
+            assert entry.results == results
+            for call, result in zip(request.operations, results or (), strict=False):
+                calls[call] += 1
+                assert acknowledged.get(call, result) == result
+    assert all(times == 1 for call, times in calls.items() if call)
+
+    def outline(entries):
+        return [(each.position, each.time_ns, each.results is None) for each in entries if isinstance(each, Entry)]
+
+    assert outline(listed(directory, Point())[0]) == outline(entries)
+    for entry in random.sample(entries, min(3, len(entries))):
+        for point in (Point(entry.position), Point(0, entry.time_ns)):
+            later = [each for each in entries if point.is_reached(each.position, each.time_ns)]
+            assert outline(listed(directory, point)[0]) == outline(later)
+        if entry.position > first and (state := committed[entry.position - 1][2]) is not None:
+            assert rewound(directory, Point(entry.position)) == (entry.position, state)
+            seen["rewinds"] += 1
+    seen.update(type(each).__name__ for each in found)
+    return {*calls, *(call for position in missing if position >= first for call in committed[position][0].operations)}
+
+
+def check_run(name, kind, seed, root, seen):
+    witness, acknowledged = simulate(name, FAULTS[kind], seed, root)
+    random, accounted = Random(seed), set()
+    for directory, cluster_id in witness.directories.items():
+        for snapshot in sorted(directory.glob("history/*")):
+            if random.random() < 0.1:
+                shutil.rmtree(snapshot)
+        accounted |= check_directory(directory, witness.committed[cluster_id], acknowledged, random, seen)
+    assert acknowledged.keys() <= accounted
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("name", "kind"), [("adaptive", "crashes"), ("adaptive", "members"), ("speculative", "crashes")])
+def test_each_acknowledged_call_is_listed_once_or_in_a_gap_and_each_rewind_is_exact(name, kind, tmp_path):
+    """STRETTO_SEEDS=100 tries more seeds."""
+    seen = Counter()
+    for seed in range(SEEDS):
+        print(f"seed {seed}; to replay it, run this test with STRETTO_SEEDS={seed + 1}")
+        check_run(name, kind, seed, tmp_path / str(seed), seen)
+    assert all(seen[what] for what in (Entry.__name__, Gap.__name__, "rewinds"))
+    assert seen[Restore.__name__] or kind != "members"

@@ -1,0 +1,228 @@
+"""`history/`: what a data directory keeps of its superseded files, and when they go."""
+
+import errno
+import os
+import shutil
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from stretto.core.config import ClusterConfig, HistorySettings, Member
+from stretto.core.protocol import ProtocolDefinition
+from stretto.protocols.unreplicated import UNREPLICATED
+from stretto.runtime.datadir import ballast, history
+from stretto.runtime.datadir.disk import Disk, open_disk
+from stretto.runtime.datadir.files import ReadOnlyDirectory
+from stretto.runtime.datadir.history import CLUSTER_ID, last_copies_in, read_callers, snapshots_in
+from stretto.storage.contents import read_contents
+from stretto.storage.files import StorageFailure
+from stretto.storage.format import Codec
+from stretto.storage.store import decode_records
+from support.hosting import Note
+
+DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica, UNREPLICATED.client)
+DAY_S = 86_400
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    now = SimpleNamespace(s=1_800_000_000)
+    monkeypatch.setattr(history, "time", lambda: now.s)
+    monkeypatch.setattr(ballast, "_RESERVE_BYTES", 1 << 20)
+    return now
+
+
+def config_with(**settings):
+    return ClusterConfig((Member("127.0.0.1", 1),), history=HistorySettings(**settings))
+
+
+def disk_in(data, **settings):
+    return closing(Disk(data, DEFINITION, config_with(**settings), 0))
+
+
+def observer_in(data, **settings):
+    config = config_with(**settings)
+    disk = Disk(data, DEFINITION, config, 0, (config.cluster_digest(), 0))
+    disk.begin_observing()
+    return closing(disk)
+
+
+def supersede(disk, *numbers):
+    """Log each number, and compact the log after it."""
+    for number in numbers:
+        disk.persist(Note(number))
+        disk.replace(())
+
+
+def notes_in(snapshot):
+    files = ReadOnlyDirectory(snapshot)
+    return [note.number for note in decode_records(Codec((Note,)), files, read_contents(files))]
+
+
+def kept(data):
+    return [notes_in(snapshot) for snapshot in snapshots_in(data)]
+
+
+def test_each_compaction_leaves_a_private_snapshot_and_a_start_none(tmp_path):
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1, 2)
+    for _ in range(3):
+        with disk_in(tmp_path):
+            assert kept(tmp_path) == [[1], [2]]
+    assert not any(path.stat().st_mode & 0o077 for path in tmp_path.glob("history/**/*"))
+
+
+@pytest.mark.parametrize("renames", range(3))
+def test_a_start_completes_a_snapshot_that_a_crash_has_interrupted(tmp_path, monkeypatch, renames):
+    rename, left = history.History._rename, iter(range(renames))
+
+    def crashing(*arguments):
+        if next(left, None) is None:
+            raise KeyboardInterrupt
+        rename(*arguments)
+
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1)
+        with monkeypatch.context() as patch:
+            patch.setattr(history.History, "_rename", crashing)
+            disk.persist(Note(2))
+            with pytest.raises(KeyboardInterrupt):
+                disk.replace([Note(3)])
+    with disk_in(tmp_path):
+        assert kept(tmp_path) == [[1], [2]]
+
+
+def test_snapshots_expire_and_an_old_log_asks_for_a_checkpoint(tmp_path, clock):
+    began_s = clock.s
+    with disk_in(tmp_path, days=2) as disk:
+        for number in (1, 2):
+            assert not disk.history.is_checkpoint_due
+            clock.s += DAY_S
+            assert disk.history.is_checkpoint_due
+            supersede(disk, number)
+    with disk_in(tmp_path, days=2) as disk:
+        assert (disk.metrics()["history_since_s"], disk.history.needs_trimming) == (began_s, False)
+        clock.s += DAY_S
+        disk.history.trim()
+        assert (disk.metrics()["history_since_s"], kept(tmp_path)) == (began_s + DAY_S, [[2]])
+
+
+@pytest.mark.parametrize(("days", "is_due"), [(0.5, True), (0.6, False), (0, False)])
+def test_a_limit_below_a_day_shortens_the_time_between_checkpoints(tmp_path, clock, days, is_due):
+    with disk_in(tmp_path, days=days) as disk:
+        clock.s += DAY_S // 2
+        assert disk.history.is_checkpoint_due == is_due
+
+
+def test_with_zero_days_nothing_is_kept(tmp_path):
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1)
+    with disk_in(tmp_path, days=0) as disk:
+        disk.history.note_caller(7, "cron", "10.0.0.9:1")
+        supersede(disk, 2)
+        assert (kept(tmp_path), read_callers(tmp_path), disk.metrics()["history_since_s"]) == ([], {}, None)
+
+
+def test_twice_the_largest_snapshot_is_allowed_but_no_more_than_stays_free(tmp_path, monkeypatch):
+    with disk_in(tmp_path, max_bytes=0) as disk:
+        supersede(disk, 1, 2, 3, 4)
+        assert kept(tmp_path) == [[3], [4]]
+        size = sum(file.stat().st_size for file in snapshots_in(tmp_path)[-1].iterdir())
+        monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_blocks=1 << 40, f_bavail=size, f_frsize=1))
+        disk.history.trim()
+        assert kept(tmp_path) == [[4]]
+
+
+def test_a_full_disk_takes_the_history_before_the_ballast(tmp_path):
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1, 2)
+        size = (tmp_path / "ballast").stat().st_size
+        for left in ([[2]], []):
+            disk.ballast.release_space(1, spare=False)
+            assert (kept(tmp_path), (tmp_path / "ballast").stat().st_size, disk.ballast.is_full) == (left, size, False)
+        disk.ballast.release_space(1, spare=False)
+        assert (tmp_path / "ballast").stat().st_size < size
+
+
+def test_a_file_system_without_fallocate_or_links_keeps_a_history(tmp_path, monkeypatch):
+    monkeypatch.setattr(ballast, "allocate", lambda *_: False)
+    monkeypatch.delattr(os, "link")
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1, 2)
+    assert kept(tmp_path) == [[1], [2]]
+
+
+def test_a_history_that_is_deleted_or_cannot_be_written_does_not_stop_the_replica(tmp_path, clock, caplog):
+    with disk_in(tmp_path) as disk:
+        clock.s += 10
+        supersede(disk, 1)
+        shutil.rmtree(tmp_path / "history")
+        (tmp_path / "history").touch()
+        supersede(disk, 2)
+        assert "the history has a gap" in caplog.text
+        assert disk.metrics()["history_since_s"] == clock.s
+        (tmp_path / "history").unlink()
+        supersede(disk, 3)
+    assert kept(tmp_path) == [[3]]
+
+
+def test_callers_pass_to_the_next_snapshot_and_survive_a_torn_line(tmp_path):
+    with disk_in(tmp_path) as disk:
+        disk.history.note_caller(7, "cron", "10.0.0.9:1")
+        supersede(disk, 1)
+        with (tmp_path / "callers").open("ab") as file:
+            file.write(b'\n[9,"to')
+        disk.history.note_caller(8, "till", "[fd00::9]:2")
+    assert read_callers(snapshots_in(tmp_path)[0]) == {7: ("cron", "10.0.0.9:1")}
+    assert read_callers(tmp_path) == {7: ("cron", "10.0.0.9:1"), 8: ("till", "[fd00::9]:2")}
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_a_repair_sets_the_history_aside_where_it_expires(tmp_path, clock, is_link):
+    data = tmp_path / "data"
+    if is_link:
+        (tmp_path / "volume").mkdir()
+        data.symlink_to(tmp_path / "volume")
+    with disk_in(data) as disk:
+        supersede(disk, 1)
+        disk.distrust("outvoted")
+    disk, aside = open_disk(data, DEFINITION, config_with(), 0, repair=True)
+    with closing(disk):
+        assert (kept(data), kept(aside)) == ([], [[1]])
+        clock.s += 7 * DAY_S
+        disk.history.trim()
+    assert kept(aside) == []
+    assert (aside / "distrusted").exists()
+
+
+def observe(data, number, **settings):
+    with observer_in(data, **settings) as disk:
+        disk.replace([Note(number)])
+        disk.keep(CLUSTER_ID, b"id")
+
+
+def test_no_limit_takes_an_observers_last_copies_until_it_has_caught_up(tmp_path, clock):
+    for number in (1, 2, 3):
+        observe(tmp_path, number, days=0)
+    for _ in range(2):  # starts that get no state
+        with observer_in(tmp_path, days=0) as disk:
+            clock.s += 30 * DAY_S
+            disk.history.trim()
+            assert not disk.history.clear()
+            assert (disk.take_records(), [*map(notes_in, last_copies_in(tmp_path))]) == ([], [[1], [3]])
+    with observer_in(tmp_path, days=0) as disk:
+        disk.history.release_last_copies()
+        disk.history.trim()
+    assert kept(tmp_path) == []
+
+
+def test_an_observer_that_cannot_move_its_copy_does_not_delete_it(tmp_path, monkeypatch):
+    def failing(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    observe(tmp_path, 1)
+    monkeypatch.setattr(history.History, "_rename", failing)
+    with pytest.raises(StorageFailure, match="cannot be moved to history/"):
+        observer_in(tmp_path)
+    assert notes_in(tmp_path) == [1]
