@@ -7,12 +7,14 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from helm_client import MANUAL, REDIS, make_certificate, manual_blocks, render, tool
+from helm_client import MANUAL, REDIS, ROOT, make_certificate, manual_blocks, render, tool
 from pods import Pod
 
 import redis
+from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.lab.torture.namespaces import CLIENTS
+from stretto.testing import read_backup
 from support.ipv6_networks import ipv6_address, needs_ipv6, switch_to_ipv6
 from support.waiting import wait_for
 
@@ -127,6 +129,21 @@ def start_for_the_first_time(release):
     assert release.pods[GATEWAY].execute("stretto", "kv", "get", "greeting", "--config", url).strip() == "hello"
 
 
+def rewind_a_copy(release):
+    page = (ROOT / "docs" / "how-to" / "undo-a-mistake.md").read_text(encoding="utf-8").replace("2027-01-05", "2020-01-05")
+    block = page.partition("## On Kubernetes")[2].split("```")[1]
+    calls, cat, copy, rewind = (line.split() for line in block.splitlines()[1:])
+    pod = release.pods[0]
+    pod.execute("stretto", "kv", "delete", "greeting")
+    wait_for(lambda: '"delete"' in pod.execute(*calls[4:]), "the commit is stored")
+    position = json.loads(pod.execute(*calls[4:]).splitlines()[-1])["position"]
+    Path(cat[-1]).write_text(pod.execute(*cat[4:-2]))
+    shutil.copytree(copy[2].replace("orders-0:/data", "data-orders-0"), copy[3])
+    assert run([str(position) if word == "744" else word for word in rewind[1:]]) == 0
+    assert read_backup("before.backup", KeyValueStore) == {"items": {b"greeting": b"hello"}}
+    pod.execute("stretto", "kv", "put", "greeting", "hello")
+
+
 def upgrade_one_at_a_time(release):
     release.configure("--set=image.tag=v2")
     for index in reversed(REPLICAS):
@@ -168,6 +185,7 @@ def restore_into_a_smaller_release(release):
 
 def test_state_survives_restarts_and_no_restart_begins_an_empty_cluster(release):
     start_for_the_first_time(release)
+    rewind_a_copy(release)
     upgrade_one_at_a_time(release)
     crash_all_and_return_with_stale_names(release)
     assert release.pods[GATEWAY].terminate() == 0

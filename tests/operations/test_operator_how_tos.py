@@ -77,6 +77,25 @@ def manage_keys(machines):
     assert machines.run(get) == "hello\n"
 
 
+def undo_a_mistake(machines):
+    machines.run("stretto keys client cron", "STRETTO_KEYS=cron.keys stretto kv delete greeting")
+    find, *repair = commands("undo-a-mistake#Repair the running cluster")
+    find = find.replace("2027-01-05", "2020-01-05")
+    wait_for(lambda: machines.attempt(1, find)[0] == 0, "the commit is stored")
+    [mistake] = (json.loads(line) for line in machines.run(find).splitlines() if '"cron"' in line)
+    shown = json.loads(blocks("undo-a-mistake", "json")[0])
+    assert mistake == shown | {name: mistake[name] for name in ("position", "time", "from")}
+    position = str(mistake["position"])
+    rewind, dump, *write_back = (command.replace("744", position) for command in repair)
+    assert json.loads(machines.run(rewind, dump)) == {"container": "items", "key": "Z3JlZXRpbmc=", "value": "aGVsbG8="}
+    assert machines.run(*write_back) == "hello\n"
+    stop, later = commands("undo-a-mistake#Go back entirely")
+    listing = machines.run(stop, later.replace("744", position).removesuffix(" > later.jsonl"))
+    assert '"value":"aGVsbG8="},"result":null}' in listing
+    machines.run(stop.replace(" stop ", " start "), "stretto status")
+    assert "history since " in machines.run("stretto status")
+
+
 def repair_damaged_data(machines):
     stop, verify, *repair = commands("disks#Repair damaged data")
     machines.run(stop, verify)
@@ -89,6 +108,10 @@ def repair_damaged_data(machines):
 
 
 def change_members(machines):
+    machines.follow("replace-a-member#Add an observer")
+    machines.follow("undo-a-mistake#Keep a copy at another site")
+    assert "aGVsbG8=" in machines.run("stretto backup dump last.backup")
+    machines.run("rm observed.backup")
     machines.follow("replace-a-member#Add an observer")
     start, wait, *_ = commands("replace-a-member#Replace a member")
     machines.run(*(command.replace("10.0.0.4", "10.0.0.5") for command in (start, wait)))
@@ -129,6 +152,7 @@ def test_pages_from_deployment_to_quorum_loss(machines):
     deploy(machines)
     enable_metrics_by_rolling_restart(machines)
     manage_keys(machines)
+    undo_a_mistake(machines)
     machines.follow("overload")
     machines.follow("disks#Free a full disk")
     machines.follow("../reference/file-formats")
