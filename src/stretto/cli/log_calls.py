@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout
@@ -91,6 +92,7 @@ class _Printer:
                     _warn_of(found)
             if self._listing.is_complete:
                 return
+            gc.collect()  # a replayed state has cycles, and too few tracked objects to cause a collection
 
     def _lines_of(self, entry: Entry, snapshot: Snapshot, callers: dict[int, str]) -> list[str]:
         """`callers`: caches the JSON members that name a client."""

@@ -119,8 +119,7 @@ def mark(seed: int, offset: int) -> bytes:
     return _frame_header(seed, offset, 0, 0)
 
 
-@dataclass(frozen=True)
-class Frame:
+class Frame(msgspec.Struct, frozen=True, gc=False):
     """An intact frame. `payload` is empty if it is a mark."""
 
     offset: int
