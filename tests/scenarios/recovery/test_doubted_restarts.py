@@ -147,6 +147,17 @@ def test_a_reply_of_the_previous_release_shortens_the_wait():
     assert cluster.replicas[1].metrics()["restart_wait"] == {"awaited": [2], "left_s": 0.5}
 
 
+@pytest.mark.parametrize("peers", [(0, 2), (2, 0)])
+def test_a_member_with_the_data_of_another_cluster_is_not_awaited(peers):
+    cluster = Cluster()
+    cluster.start(1)
+    cluster.deliver(GetWritten)
+    for peer in peers:
+        (flight,) = cluster.waiting(WrittenReply, source=peer)
+        cluster.replicas[1].on_message(peer, replace(flight.message, incarnation=flight.message.incarnation ^ (peer == 2)))
+    assert cluster.replicas[1].group.in_service
+
+
 def test_a_bare_majority_reports_its_wait_and_then_serves():
     cluster = Cluster(wait_ms=2_500)
     cluster.crash(2)

@@ -168,13 +168,13 @@ class Resumption(Part):
             if len(alike) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
                 advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
                 return self.port.stop(f"replicas {alike} go on without this data: {OTHER_CLUSTER}; {advice}", distrust=True)
-            return group.ignore("answer from another life")
+            group.ignore("answer from another life")
+            return self._resume_if_answered()
         if message.incarnation > group.incarnation and not have_one_number(message.incarnation, group.incarnation):
             return self._refuse(f"replica {source} {_LATER_START}")
         return self._count(source, message)
 
     def _count(self, source: Address, message: WrittenReply) -> None:
-        """Resume with f+1 views, or once all have replied. After f replies, wait for the others only for a time."""
         group = self.group
         self.answered.add(source)
         if message.view is not None:
@@ -183,13 +183,18 @@ class Resumption(Part):
             self._vouched.update(group.peers)
         elif message.view is not None and message.view >= group.last_normal_view:  # else it has missed a view, and maybe their return
             self._vouched.update(message.vouched)
-        missing = set(group.peers) - self.answered
-        if len(self._views) >= group.quorums.majority:
-            self._doubt.is_doubted = True
+        self._resume_if_answered()
+
+    def _resume_if_answered(self) -> None:
+        """Resume with f+1 views. With f replies that count, wait only for a time, and only for members that have not replied at all."""
+        group = self.group
+        if len(self.answered) < group.quorums.f:
+            return
+        missing = set(group.peers) - self.answered - self.unknown_senders.keys()
+        self._doubt.is_doubted = len(self._views) >= group.quorums.majority
+        if self._doubt.is_doubted or not missing:
             self._end()
-        elif not missing:
-            self._end()
-        elif len(self.answered) >= group.quorums.f:
+        else:
             self._doubt.wait_for(missing, self._end_without_missing, _SHORT_WAIT_NS if missing <= self._vouched else None)
 
     def _end_without_missing(self) -> None:
