@@ -19,7 +19,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import OPEN_SESSION, Request, StartView, StoredChunk
-from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
+from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack, Verdict
 from stretto.replication.recovery.stale_disk import MERELY_OLD
 from stretto.replication.rsm.log import chain
 from stretto.replication.rsm.sessions import session_from_results
@@ -199,6 +199,14 @@ def test_a_survivor_that_distrusts_its_data_is_the_last_choice(tmp_path):
     (tmp_path / "bad" / "distrusted").write_text("its results differ")
     assert rescue_all(tmp_path, "bad", "good") == 0
     assert read_header(tmp_path / "rescued").position == 1
+
+
+def test_an_outvoted_survivor_is_the_last_choice(tmp_path, capsys):
+    store_in(tmp_path, "good", [FIRST, *entries("a")])
+    store_in(tmp_path, "bad", [FIRST, *entries("ab"), Verdict(0, is_outvoted=True)])
+    assert rescue_all(tmp_path, "bad", "good") == 0
+    assert read_header(tmp_path / "rescued").position == 1
+    assert "its data differs from that of the majority" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("reason", MERELY_OLD)
