@@ -27,7 +27,7 @@ from stretto.runtime.admin.health import Warned, completes_calls, warned
 from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import ask, spoken_name
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
-from stretto.runtime.admin.status import DOING, ask_present_members, role_of
+from stretto.runtime.admin.status import ask_present_members, doing, role_of
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.net.http_server import JSON, Response, WebServer
@@ -220,7 +220,7 @@ class _NodeEndpoints:
             reason = "its file names it as a member, but the members do not yet, or --at spells its address differently"
             first, is_ready = f"{self._name} is not ready: {reason}", False
         elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and member.in_service):
-            first, is_ready = f"{self._name} is not ready: {DOING.get(member.status, member.status)}", False
+            first, is_ready = f"{self._name} is not ready: {doing(member)}", False
         elif member.different_data and member.different_data.is_outvoted:
             first, is_ready = f"{self._name} is not ready: its data differs from that of the majority", False
         else:
