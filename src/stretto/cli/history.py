@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from stretto.catalog import protocol_of_data
-from stretto.cli.log import read_directory
+from stretto.cli.data_files import read_directory
 from stretto.cli.old_data import codec_for, previous_digests
 from stretto.cli.output import echo
 from stretto.core.config import ClusterConfig
