@@ -14,7 +14,8 @@ from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.runtime.datadir import ballast, history
 from stretto.runtime.datadir.disk import Disk, open_disk
 from stretto.runtime.datadir.files import ReadOnlyDirectory
-from stretto.runtime.datadir.history import CLUSTER_ID, last_copies_in, read_callers, snapshots_in
+from stretto.runtime.datadir.history import CLUSTER_ID, last_copies_in, observed_cluster_id, read_callers, snapshots_in
+from stretto.runtime.server.observer import _keeping_a_copy
 from stretto.storage.contents import read_contents
 from stretto.storage.files import StorageFailure
 from stretto.storage.format import Codec
@@ -226,3 +227,15 @@ def test_an_observer_that_cannot_move_its_copy_does_not_delete_it(tmp_path, monk
     with pytest.raises(StorageFailure, match="cannot be moved to history/"):
         observer_in(tmp_path)
     assert notes_in(tmp_path) == [1]
+
+
+@pytest.mark.parametrize("is_outvoted", [False, True])
+def test_an_observers_records_are_a_copy_once_they_have_a_state_unless_it_is_outvoted(tmp_path, is_outvoted):
+    observe(tmp_path, 1)
+    log = SimpleNamespace(last=0)
+    node = SimpleNamespace(state=SimpleNamespace(log=log), cluster_id=b"id", has_caught_up=False, is_outvoted=is_outvoted)
+    with observer_in(tmp_path) as disk, _keeping_a_copy(node, disk):
+        for log.last, node.has_caught_up, expected in ((0, False, (b"", 1)), (5, False, (b"id", 1)), (9, True, (b"id", 0))):
+            disk.on_synced()
+            assert (observed_cluster_id(tmp_path), len(last_copies_in(tmp_path))) == expected
+    assert observed_cluster_id(tmp_path) == (b"" if is_outvoted else b"id")
