@@ -8,6 +8,7 @@ import os
 import random
 import socket
 import sys
+import time
 import weakref
 from contextlib import contextmanager
 from unittest.mock import Mock
@@ -294,6 +295,17 @@ def test_iteration_is_bounded_under_a_flood():
         rig.wire.run_iteration((lambda: flood,))
 
     assert 1_024 <= len(both(scenario, config).node.got) < 1_100
+
+
+@pytest.mark.parametrize("kind", [PlainWire, Wire])
+def test_iteration_ends_after_a_slow_sync_so_that_timers_fire(kind):
+    config, owner = local_config(3), Mock(**{"sync.side_effect": lambda: time.sleep(0.006), "pack.return_value": []})
+    wire = kind(owner, 0, {}, None, [], True, 1, False)
+    owner.on_datagram.side_effect = lambda source, data: wire.send(1, Note(1))
+    wire.framing, wire.socket, wire.datagrams_a_call = Framing(config.digest(), 0, (Note,), 1_000), None, 8
+    wire.pass_on = lambda sock, datagrams: 0
+    wire.run_iteration((lambda: [(ENDPOINT, b"one"), (ENDPOINT, b"two")],))
+    assert owner.sync.call_count == 1
 
 
 def test_iterations_and_closed_hosts_leak_nothing():

@@ -14,6 +14,7 @@
 #define PROCESS_BYTES 8
 #define MAX_BURST_MESSAGES 1024
 #define MAX_BURSTS 8
+#define MAX_SYNCING_NS 5000000
 
 /* Calls of Python. Functions that return int return -1 with an exception. */
 
@@ -512,9 +513,12 @@ run_iteration(Wire *self, PyObject *receivers, Py_ssize_t count)
     Py_INCREF(receivers);
     self->in_burst = 1;
     more = flush(self) < 0 || drop_messages(self) < 0 ? -1 : 1;
-    for (int burst = 0; more > 0 && burst < MAX_BURSTS && self->messages_received < enough; burst++)
+    for (int burst = 0; more > 0 && burst < MAX_BURSTS && self->messages_received < enough; burst++) {
         if ((more = take_input(self, receivers, count)) >= 0 && (flush(self) < 0 || drop_messages(self) < 0))
             more = -1;
+        if (more > 0 && self->has_disk && monotonic_ns() - began_ns >= MAX_SYNCING_NS)
+            more = 0;
+    }
     if (more < 0 && PyErr_ExceptionMatches(PyExc_Exception))
         more = drop_messages(self) < 0 ? -1 : report_to_owner(self, NAME(on_send_error));
     self->in_burst = 0;

@@ -32,6 +32,8 @@ MAX_BURST_MESSAGES = 1_024
 The iteration ends after as many messages from all sockets.
 """
 _MAX_BURSTS = 8
+_MAX_SYNCING_NS = 5_000_000
+"""With a disk, no further burst begins after this time. Each one syncs, so eight could delay a busy leader's heartbeat past its timeout."""
 
 Receive = Callable[[], list[Datagram]]
 
@@ -155,7 +157,7 @@ class PlainWire:
             for _ in range(_MAX_BURSTS):
                 more = self.take_input(receivers)
                 self._flush()
-                if not more or self.messages_received >= enough:
+                if not more or self.messages_received >= enough or (self._has_disk and monotonic_ns() - began_ns >= _MAX_SYNCING_NS):
                     break
         except Exception as error:
             self._drop_messages()
