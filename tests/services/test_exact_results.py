@@ -48,6 +48,10 @@ class Row(msgspec.Struct, array_like=True):
     name: str
 
 
+class TaggedRow(Row, tag=True):
+    pass
+
+
 class StoredRow(Row):
     password_hash: str
     password_salt: str = ""
@@ -192,6 +196,10 @@ UNMASKED = {
     "key": (dict[str, User], {SECRET: User(name="Ada")}),
     "excluded field of a model as a dict": (tuple[User, dict[str, str | list[str]]], (User(name="Ada"), Hidden())),
     "renamed field": (tuple[User, Struct], (User(name="Ada"), {"NAME": SECRET})),
+    "tuple as a struct": (tuple[User, Row], (User(name="Ada"), (SECRET,))),
+    "struct as a tuple": (tuple[User, tuple[str]], (User(name="Ada"), Row(SECRET))),
+    "tuple as a tagged struct": (tuple[User, TaggedRow], (User(name="Ada"), ("TaggedRow", SECRET))),
+    "set as a tuple": (tuple[User, tuple[str, ...]], (User(name="Ada"), {SECRET})),
     "wrong type": (Robot, Robot.model_construct(serial=SECRET)),
 }
 
@@ -216,3 +224,5 @@ def test_a_secret_that_is_annotated_or_not_sent_passes():
     assert result_of(returning(list[Account], [account])) == [account]
     assert reply_of(returning(User, account)) == msgspec.msgpack.encode({"name": "Ada"})
     assert result_of(returning(Any, Note(Hidden()))) == {"name": {"name": "Ada"}}
+    pair = msgspec.defstruct("Pair", [("key", SecretStr), ("note", Any)], array_like=True, tag=True)
+    assert result_of(returning(pair, ("Pair", SECRET, Hidden()))) == pair(SECRET, {"name": "Ada"})

@@ -64,10 +64,16 @@ def _has_sets(value: Any) -> bool:
 
 
 def encoded_parts(value: Any) -> dict[Any, Any]:
-    """As `keyed_parts`, with the names that a struct's fields have in its encoding."""
-    if isinstance(value, msgspec.Struct):
-        return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
-    return {} if hasattr(value, "__attrs_attrs__") and not is_in_force(Since.EXACT_RESULTS) else keyed_parts(value)
+    """As `keyed_parts`, with the names or positions that the fields of a struct and the items of a set have in the encoding."""
+    is_exact = is_in_force(Since.EXACT_RESULTS)
+    if is_exact and isinstance(value, set | frozenset):
+        return dict(enumerate(sorted(value)))
+    if not isinstance(value, msgspec.Struct):
+        return keyed_parts(value) if is_exact or not hasattr(value, "__attrs_attrs__") else {}
+    config, fields = value.__struct_config__, msgspec.structs.astuple(value)
+    if is_exact and config.array_like:
+        return dict(enumerate(fields, 0 if config.tag is None else 1))
+    return dict(zip(value.__struct_encode_fields__, fields, strict=True))
 
 
 def encode_with_any(
