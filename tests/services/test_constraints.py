@@ -1,12 +1,12 @@
 """Each caller checks pydantic's constraints on a parameter, and replicas do not."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Annotated, NamedTuple
 
 import msgspec
 import pytest
-from pydantic import AfterValidator, AwareDatetime, Base64Str, BeforeValidator, Field, PositiveInt, StringConstraints
+from pydantic import AfterValidator, AwareDatetime, Base64Str, BaseModel, BeforeValidator, Field, InstanceOf, PositiveInt, StringConstraints
 from typing_extensions import TypedDict
 
 from stretto import Service, operation
@@ -23,6 +23,15 @@ WithDigit = Annotated[str, Field(pattern=r"^(?=.*\d).+$")]
 class Line:
     count: PositiveInt
     note: Annotated[str, Field(min_length=3)] = ""
+    code: Annotated[str, Field(min_length=3)] = field(default_factory=str)
+
+
+class Card(BaseModel):
+    number: str
+
+
+class Cash(BaseModel):
+    cents: int
 
 
 class Login(msgspec.Struct, frozen=True):
@@ -65,6 +74,10 @@ def taker(annotation, *default):
         (dict[str, Row], {"a": {"count": 1}}, {"a": {"count": 0}}),
         (WithDigit, "a1", "ab"),
         (Login, Login("a1"), Login("ab")),
+        (Annotated[Line, Field(strict=True)], Line(1), Line(0)),
+        (Annotated[list[InstanceOf[Cash]], Field(min_length=1)], [Cash(cents=1)], []),
+        (tuple[Annotated[Card | Cash, Field(union_mode="left_to_right")], PositiveInt], (Cash(cents=1), 1), (Cash(cents=1), 0)),
+        pytest.param(Annotated[int, Field(alias="n", gt=0)], 1, 0, marks=pytest.mark.filterwarnings("error")),
     ],
 )
 def test_a_python_caller_is_refused_if_it_breaks_a_constraint(annotation, valid, invalid):
