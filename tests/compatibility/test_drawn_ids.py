@@ -45,7 +45,7 @@ with stretto.connect("cluster.toml") as cluster:
 
 
 class Cluster(MixedCluster):
-    """It is too small for a regular checkpoint, so each crash replays the draws since the start or the rise."""
+    """It is too small for a regular checkpoint, so each crash replays the draws since the start."""
 
     def __init__(self, directory):
         (directory / "tickets.py").write_text(SERVICE)
@@ -105,6 +105,11 @@ def test_ids_survive_a_mixed_stage_crashes_the_rise_and_restores(tmp_path, tmp_p
             cluster.draw_at(6)
 
         cluster.succeed("upgrade", "--cluster")
+        cluster.draw_at(CLUSTER_VERSION)
+        cluster.crash({0: old})  # it meets the rise in its log
+        assert cluster.exit_status(0) != 0
+        assert f"cluster version {CLUSTER_VERSION} is active" in cluster.log(0)
+        cluster.start(0, ROOT)
         cluster.draw_at(CLUSTER_VERSION)
         cluster.crash(dict.fromkeys(range(3), ROOT))
         cluster.draw_at(CLUSTER_VERSION)

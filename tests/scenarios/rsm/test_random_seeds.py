@@ -79,13 +79,15 @@ def test_a_restored_cluster_keeps_its_tickets_and_draws_from_its_own_log():
     assert (len(set(tickets)), sorted(state.machine.service.sold)) == (6, sorted(tickets))
 
 
-def test_the_rise_neither_normalizes_nor_digests_the_data(monkeypatch):
+def test_the_rise_reads_no_data(monkeypatch):
     state = state_at(Since.UNIQUE_SEEDS - 1)
     sell(state, 1001)
+    state.checkpoint.is_read = False  # as with most checkpoints of a large state
     monkeypatch.delattr(ServiceMachine, "normalize")
     monkeypatch.delattr(ReplicatedState, "_digest_state")
     configure(state, Since.UNIQUE_SEEDS)
     assert (state.configuration.cluster_version, state.has_write_digest) == (Since.UNIQUE_SEEDS, True)
+    assert (state.checkpoint.is_read, state.checkpoints.upgrade_written) == (False, 0)
 
 
 class Cluster(Stage):

@@ -82,8 +82,11 @@ def _tries_upgrade(present: Configuration, wanted: Configuration) -> bool:
 
 
 def _changes_execution(present: Configuration, active: Configuration) -> bool:
-    """Whether the entries before this one ran with other types or rules than those after it."""
-    return _is_edit(present, active) or active.cluster_version > present.cluster_version
+    """Whether the entries before this one ran with other types, or with rules under which the schema did not cover all of them.
+
+    A later rise changes no stored value, and the log before it replays as it ran. So it need not read the data.
+    """
+    return _is_edit(present, active) or present.cluster_version < min(active.cluster_version, Since.FULL_SCHEMA)
 
 
 def _outdates_digest(present: Configuration, active: Configuration) -> bool:
