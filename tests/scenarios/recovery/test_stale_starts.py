@@ -3,14 +3,14 @@
 from itertools import takewhile
 
 import pytest
-from epochs import MS, Epochs
+from epochs import MS, OPERATOR, Epochs, order
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.protocol import Start
 from stretto.core.starts import after_observing, from_disk, in_next_epoch
 from stretto.replication.group import Status
-from stretto.replication.messages import GetWritten, WrittenReply
+from stretto.replication.messages import GetWritten, NewEpoch, Reconfigure, ViewBegins, ViewEntered, Written, WrittenReply
 from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest
 from stretto.testing.stage import StagePort
@@ -105,6 +105,27 @@ def test_a_doubted_member_does_not_serve_in_the_first_view_of_an_epoch():
     assert (member.group.status, member.view, member.doubt.is_doubted) == (Status.VIEW_CHANGE, last_view + 3, True)
     stage.run(100 * MS)
     assert member.group.status is Status.NORMAL
+
+
+def test_a_change_is_not_given_up_on_the_word_of_a_doubted_leader():
+    """The leader has committed a change from five members to three, and forgets that. Only one of the two that stay votes."""
+    cluster = Cluster(5)
+    stage, wanted = cluster.last, tuple(("127.0.0.1", port) for port in (7_003, 7_004, 7_005))
+    cluster.wait_to_join(wanted[-1])
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, wanted))
+    stage.settle(lambda flight: not isinstance(flight.message, ViewEntered))
+    snapshot = list(stage.ports[0].records)
+    stage.run(20 * MS, lambda flight: not isinstance(flight.message, ViewBegins | NewEpoch | Written))
+    assert stage.replicas[0].group.successor is not None
+    for index in (0, 4):
+        stage.crash(index)
+    stage.ports[0].records = snapshot
+    stage._begin_again(0, from_disk(Start(), list(snapshot), 10_000))
+    stage.run(500 * MS)
+    assert all(replica.state.is_sealed for replica in stage.replicas[:4])
+    stage.restart(4)
+    stage.run(1_000 * MS)
+    assert stage.replicas[0].group.successor is not None
 
 
 def test_snapshot_of_an_observer_that_became_a_member_is_refused():

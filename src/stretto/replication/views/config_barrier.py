@@ -66,6 +66,13 @@ class ConfigBarrier:
             and all(vote.last_normal_view <= brought_by for vote in votes.values())
         )
 
+    def depends_on_doubted_vote(self, merged: Sequence[Request], votes: Mapping[int, DoViewChange], voters: Sequence[int]) -> bool:
+        """Whether the last entry would be given up on the word of a leader that may have forgotten its commit.
+
+        To keep the entry would be safe, but after a later view with it, it could never be given up. So no view starts.
+        """
+        return self.is_given_up(merged, votes, voters) and votes[merged[-1].number % self._group.n].is_doubted
+
     def _next_configuration(self, votes: Mapping[int, DoViewChange]) -> Configuration | None:
         """The configuration with which the view that we start is to end its log; None if it needs none.
 
