@@ -79,5 +79,5 @@ def test_silent_member_causes_no_network_findings() -> None:
 
 
 def test_every_timeout_that_waits_for_peers_is_checked() -> None:
-    """The others are a shortest time, and one that is no waiting."""
-    assert set(Timeouts.__struct_fields__) - EXCHANGES.keys() == {"conflict_interval_ms", "max_clock_skew_ms"}
+    """The others are a shortest time, one that is no waiting, and one that waits for machines to boot."""
+    assert set(Timeouts.__struct_fields__) - EXCHANGES.keys() == {"conflict_interval_ms", "max_clock_skew_ms", "restart_wait_ms"}

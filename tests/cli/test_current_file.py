@@ -35,7 +35,7 @@ class Deployment:
         if keys:
             self.retry("keys", "new", "cluster.keys")
         text += 'keys = "cluster.keys"\n' if keys else 'security = "none"\n'
-        text += "[timeouts]\nrequest_timeout_ms = 60000\nleader_timeout_ms = 300\nview_change_timeout_ms = 300\n"
+        text += "[timeouts]\nrequest_timeout_ms = 60000\nleader_timeout_ms = 300\nview_change_timeout_ms = 300\nrestart_wait_ms = 500\n"
         self.file.write_text(text + "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {self.ports[name]}\n' for name in members))
         self.start(members)
         bootstrap.begin(stretto.load_config(self.file), timeout_s=100)
