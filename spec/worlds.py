@@ -82,6 +82,25 @@ class SettledWorld(World):
         """
 
 
+@dataclass(frozen=True)
+class DoubtWorld(World):
+    """The constants of Doubt.tla."""
+
+    module: ClassVar[str] = "Doubt"
+
+    disk: bool = True
+    all_restart: bool = True
+    """Whether replicas also restart with intact disks."""
+
+    def configuration(self) -> str:
+        return f"""
+            INIT DoubtInit NEXT DoubtNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
+            INVARIANTS Agreement Durability AtMostOnce
+            {self._bounds()}
+                AllRestart = {str(self.all_restart).upper()}
+        """
+
+
 WORLDS = {
     "three": World(3, 2, commits=True),
     "five": World(5, 2),
@@ -108,6 +127,10 @@ WORLDS = {
     "settled-other-key": SettledWorld(3, 2, views=1),
     "settled-disk": SettledWorld(3, 1, views=1, disk=True, compares_logs=True),
     "settled-fence": SettledWorld(3, 1, disk=True, fence=True),
+    "doubt": DoubtWorld(3, 2),
+    "doubt-commits": DoubtWorld(3, 1, commits=True),
+    "doubt-three-views": DoubtWorld(3, 1, views=3, serving=2, all_restart=False),
+    "speculative-doubt": DoubtWorld(3, 2, adaptive=False),
 }
 
 WEAKENED = {
@@ -149,6 +172,10 @@ WEAKENED = {
         ("settled-leader-alone", "settled-two-views", "IsSettledRead <- LeaderAlone"),
         ("settled-in-any-views", "settled-partition", "IsOfOneView <- Unchecked"),
         ("settled-input-during-sync", "settled-fence", "TakesInput <- Unchecked"),
+        ("doubted-vote-in-a-majority", "doubt", "VotesNeeded <- AnyMajority"),
+        ("restart-in-the-old-view", "doubt", "ResumedView <- OldView"),
+        ("restart-asks-f-peers", "doubt-three-views", "PeersAsked <- F"),
+        ("vote-unknown-to-peers", "doubt-three-views", "IsKnownToPeers <- Unchecked"),
     )
 }
 """Each is a safe world with one rule replaced, so only that rule can cause the violation."""

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 SPEC = Path(__file__).parents[1] / "spec"
 TEXT = (SPEC / "Adaptive.tla").read_text(encoding="utf-8")
-SETTLED = (SPEC / "Settled.tla").read_text(encoding="utf-8")
+EXTENSIONS = "".join((SPEC / name).read_text(encoding="utf-8") for name in ("Settled.tla", "Doubt.tla"))
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def check(monkeypatch):
     return import_module("check")
 
 
-@pytest.mark.parametrize("name", re.findall(r"Code: (.*)", TEXT + SETTLED))
+@pytest.mark.parametrize("name", re.findall(r"Code: (.*)", TEXT + EXTENSIONS))
 def test_function_named_by_the_specification_exists(name):
     assert callable(resolve_name(f"stretto.{name}"))
 
