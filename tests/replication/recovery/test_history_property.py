@@ -123,7 +123,7 @@ def simulate(name, faults, seed, root):
 
 def listed(directory, since, machine=None):
     listing = Listing(since, END, machine)
-    return [found for snapshot in DirectoryHistory(directory, None).snapshots(since) for found in listing.read(snapshot)], listing.end
+    return [found for snapshot in DirectoryHistory(directory, None).snapshots(since) for found in listing.read(snapshot)], listing
 
 
 def rewound(directory, point):
@@ -138,13 +138,13 @@ def rewound(directory, point):
 
 
 def check_directory(directory, committed, acknowledged, random, seen):
-    """Returns the acknowledged calls that it lists or reports as missing."""
-    found, end = listed(directory, Point(), new_machine)
+    """Returns the acknowledged calls that it lists, or reports as missing or as not known to be committed."""
+    found, listing = listed(directory, Point(), new_machine)
     entries = [each for each in found if isinstance(each, Entry)]
     missing = [position for each in found if isinstance(each, Gap) for position in range(each.after.position + 1, each.last.position + 1)]
     first = min(committed)  # 2 after a restore
     assert sorted(position for position in [*missing, *(each.position for each in entries)] if position >= first) == [
-        *range(first, end.position + 1)
+        *range(first, listing.end.position + 1)
     ]
     calls = Counter()
     for entry in entries:
@@ -169,7 +169,8 @@ def check_directory(directory, committed, acknowledged, random, seen):
             assert rewound(directory, Point(entry.position)) == (entry.position, state)
             seen["rewinds"] += 1
     seen.update(type(each).__name__ for each in found)
-    return {*calls, *(call for position in missing if position >= first for call in committed[position][0].operations)}
+    reported = [*(committed[position][0] for position in missing if position >= first), *listing.uncommitted]
+    return {*calls, *(call for request in reported for call in request.operations)}
 
 
 def check_run(name, kind, seed, root, seen):
