@@ -42,7 +42,7 @@ class NamedCalls:
                 continue
             return f'"method":"{method}","arguments":{arguments}{"" if result is None else self._result(codec, method, result)}'
         name = name_in(operation)
-        if name.startswith(CALL_PREFIX):
+        if self._codecs and name.startswith(CALL_PREFIX):
             with suppress(*_UNDECODABLE):
                 parameters = ("is_held",) if name.endswith(HELD_SUFFIX) else ("key", "due_ns", "delay_s")
                 return _raw_fields(name, dict(zip(parameters, _raw(operation)[1:], strict=True)), result)
