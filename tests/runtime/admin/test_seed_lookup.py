@@ -111,7 +111,7 @@ def test_local_settings_are_neither_sent_nor_accepted(seed):
 
 def test_every_setting_is_public_unless_listed_here():
     sent = msgspec.json.decode(reply(replace(ORDERS, multicast=Multicast("239.1.1.1", 9))))["settings"]
-    assert set(ClusterConfig.__struct_fields__) - set(sent) == {"keys", "http", "timers"}
+    assert set(ClusterConfig.__struct_fields__) - set(sent) == {"keys", "http", "timers", "history"}
     assert set(Multicast.__struct_fields__) - set(sent["multicast"]) == {"interface"}
 
 
