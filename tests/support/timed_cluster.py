@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 
+from msgspec.structs import replace
+
 from stretto.catalog import protocol
 from stretto.core.config import Timeouts
 from stretto.core.state_machine import NullMachine
@@ -28,6 +30,7 @@ class Cluster:
         definition = protocol(name)
         n = definition.max_replicas or n
         spec = SimulationSpec(name, replicas=n, clients=3, sequencers=definition.usual_sequencers, checks=False, **settings)
+        spec = replace(spec, timeouts=replace(spec.timeouts, restart_wait_ms=1))  # so that a bare majority serves after a restart
         self.simulation = Simulation(spec, definition, machine)
         self.world, self.lifecycle = self.simulation.world, self.simulation.lifecycle
         self.replicas, self.clients = self.lifecycle.replicas, self.simulation.clients

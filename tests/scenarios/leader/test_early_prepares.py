@@ -73,10 +73,10 @@ def test_a_restarted_leader_does_not_depose_its_successor(cluster: Cluster) -> N
     cluster.call()
     cluster.leader.crash()
     cluster.wait(500)
-    view = cluster.machines[1].node.view
+    successor = cluster.machines[1].node.leader
     cluster.simulation.lifecycle.restart(cluster.leader)
     cluster.wait(500)
-    assert [machine.node.standing.entered for machine in cluster.machines] == [view] * 3
+    assert [machine.node.standing.entered % 3 for machine in cluster.machines] == [successor] * 3
 
 
 def test_a_leader_stores_a_fence_in_each_view_that_it_leads(cluster: Cluster) -> None:
