@@ -111,7 +111,8 @@ async def main():
             break
 
 asyncio.run(main())
-with stretto.connect(Both) as cluster, work(cluster, "q", print):
+with stretto.connect(Both) as cluster, work(cluster, "q", lambda job: None):
+    cluster.call(Queues.put_job, "q", b"")
     with hold(cluster, "a", ttl=0.6):
         for _ in watch(cluster, Locks.lock_holders, "a"):
             time.sleep(0.4)
@@ -126,6 +127,6 @@ print(json.dumps([(span.name, span.parent is None) for span in exporter.get_fini
 def test_polls_renewals_and_watches_begin_no_traces(start_python):
     output, errors = start_python("-c", BACKGROUND_PROGRAM).communicate(timeout=120)
     assert output, errors
-    spans = json.loads(output)
+    spans = [span for span in json.loads(output) if span[0] not in ("Both/put_job", "Both/finish_job")]
     assert [name for name, is_root in spans if is_root] == ["Both/count_jobs", "Both/release_lock"] * 2 + ["request"]
     assert [name for name, is_root in spans if not is_root] == ["Both/acquire_lock", "Both/release_lock"]

@@ -14,6 +14,7 @@ from stretto.batteries.queues import DEAD, Job, topic_of
 from stretto.batteries.workers.attempt import DEAD_PAUSE_S, LEASE_S, Attempt, logger
 from stretto.batteries.workers.executor import Executor
 from stretto.batteries.workers.slots import Slots
+from stretto.client.tracing import NoNewTraces
 from stretto.core.errors import ClusterClosed, StrettoError
 
 _POLL_S = 1.0
@@ -118,7 +119,7 @@ class Dispatcher:
             await (self._on_success(attempt) if error is None else self._on_failure(attempt, has_lease, error))
             if not has_lease:  # its slot is another's by now
                 return None
-        with suppress(Exception):  # `run` meets the same error, and logs it
+        with suppress(Exception), NoNewTraces():  # `run` meets the same error, and logs it
             successor, _ = await self._take_either(dead_first=not attempt.is_dead)  # so neither queue starves the other
             return successor
         return None

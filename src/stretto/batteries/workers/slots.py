@@ -83,7 +83,7 @@ class Slots:
         return True
 
     def mark_overdue(self, attempt: Attempt) -> bool:
-        """`release`, for a handler that runs on."""
+        """`release`, for a handler that has exceeded its timeout."""
         if is_first := self.release(attempt):
             self._overdue = self._overdue & self._occupied | {attempt}
         return is_first
