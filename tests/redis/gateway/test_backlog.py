@@ -154,6 +154,39 @@ def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backl
     asyncio.run(scenario())
 
 
+def test_a_pause_under_overload_keeps_the_clients_that_still_wait():
+    async def scenario():
+        now_s, sent = 0, []
+        host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        backlog = gateway.backend.write_backlog = Backlog(lambda: now_s)
+        assert all(backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+        for command in (b"SET key 1\r\n", b"CLIENT PAUSE 1\r\n"):
+            client = gateway.new_client()
+            client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
+            client.data_received(command)
+            now_s += 2
+        await asyncio.sleep(0)
+        assert any(b"SET" in operation for operation in sent)
+
+    asyncio.run(scenario())
+
+
+def test_the_window_grows_again_once_no_client_gives_up():
+    """Its round trip of 0.15 s is too long only for a client with a short timeout."""
+    now_s, sent = 0, []
+    backlog = Backlog(lambda: now_s)
+    assert all(backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+    for number in range(1_000):
+        backlog.add(number, partial(sent.append, number))
+    backlog.abandon(0)
+    backlog.release(0.15)
+    assert not sent
+    now_s = 2
+    backlog.release(0.15)
+    assert len(sent) == 2
+
+
 def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(monkeypatch):
     async def scenario():
         now_s, sent = 1, []

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 
 MIN_WINDOW, INITIAL_WINDOW = 16, 32
@@ -39,6 +40,7 @@ class Backlog:
         self._full_since_s: float | None = None
         """None while the window has space. The queue is no measure of that, since it also empties when its clients leave."""
         self._timeout_s = _DEFAULT_TIMEOUT_S
+        self._abandoned_s = -inf
         self._is_draining = False
 
     def __contains__(self, connection: int) -> bool:
@@ -74,7 +76,8 @@ class Backlog:
     def abandon(self, connection: int) -> None:
         """Forget a queued call, whose client has given up."""
         queued_s, _ = self._waiting.pop(connection)
-        self._timeout_s = self._clock() - queued_s
+        self._abandoned_s = self._clock()
+        self._timeout_s = self._abandoned_s - queued_s
 
     def release(self, took_s: float) -> None:
         """A call has ended, this long after it entered the window. Adapt the window, and fill it."""
@@ -95,8 +98,13 @@ class Backlog:
 
     @property
     def _target_s(self) -> float:
-        """The round trip above which the window shrinks. A call that is sent must end well within its client's timeout."""
-        return _TARGET_S if self._full_since_s is None else min(max(self._timeout_s / 4, _MIN_TARGET_S), _TARGET_S)
+        """The round trip above which the window shrinks. A call that is sent must end well within its client's timeout.
+
+        That holds only while clients give up. A distant cluster never meets a low target, and its smallest window would stay full.
+        """
+        if self._clock() - self._abandoned_s > _OVERLOAD_S:
+            return _TARGET_S
+        return min(max(self._timeout_s / 4, _MIN_TARGET_S), _TARGET_S)
 
     def _next(self) -> int:
         self._dequeued += 1
