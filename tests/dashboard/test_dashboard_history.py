@@ -193,8 +193,9 @@ CHANGING = {"status": "view change", "view": 1, "cut_off_s": 0.3}
         ([None, CHANGING, CHANGING], ["2 of 3 serve", "fair"]),
         ([None, *[CHANGING | {"cut_off_s": 9.0}] * 2], ["no call completes", "bad"]),
         ([None, None, CHANGING], ["no call completes", "bad"]),
+        ([None, CHANGING, CHANGING | {"busy": {"for_s": 60, "with": "waiting for the disk"}}], ["no call completes", "bad"]),
     ],
-    ids=["healthy", "minor warning", "different data", "different results", "failover", "endless view change", "minority"],
+    ids=["healthy", "minor warning", "different data", "different results", "failover", "endless view change", "minority", "stuck disk"],
 )
 def test_the_badge_has_the_severity_of_status(changes: list[dict[str, Any] | None], health: list[str]) -> None:
     history = History(CONFIG)
