@@ -25,7 +25,7 @@ import msgspec
 
 from stretto.core.atomic_write import replace_file
 from stretto.core.errors import ConfigurationError
-from stretto.core.mounts import file_system_of
+from stretto.core.mounts import file_system_of, mounts
 from stretto.core.roles import Role
 from stretto.core.text_files import read_text
 
@@ -169,18 +169,20 @@ def read_keys(file: Path) -> Keys:
 
 
 def _is_open_to_others(file: Path) -> bool:
-    """A group of this process may read the file. So may root's, since the ACL of a systemd credential shows as that permission."""
+    """A group of this process may read the file. So may root's group if root owns it: that is how a systemd credential's ACL shows."""
     found = file.stat()
-    allowed = 0o740 if found.st_gid in {0, os.getegid(), *os.getgroups()} else 0o700
+    allowed = 0o740 if found.st_gid in {os.getegid(), *os.getgroups()} or found.st_uid == found.st_gid == 0 else 0o700
     return stat.S_ISREG(found.st_mode) and bool(found.st_mode & 0o777 & ~allowed) and not _is_mounted_secret(file)
 
 
 def _is_mounted_secret(file: Path) -> bool:
     """Docker and Kubernetes mount a secret read-only, from memory or as a single file, and its mode lets the whole container read it.
 
-    That a mount is read-only does not suffice: `ProtectSystem=` shows an ordinary disk that way.
+    That a mount is read-only does not suffice: `ProtectSystem=` shows an ordinary disk that way. A single file must be a mount
+    point, and from another device: `ReadOnlyPaths=` gives only the first, and any file of an overlay may show the second.
     """
-    return _is_read_only(file) and (file_system_of(file) in ("tmpfs", "ramfs") or os.path.ismount(file.resolve()))
+    path = file.resolve()
+    return _is_read_only(path) and (file_system_of(path) in ("tmpfs", "ramfs") or (os.path.ismount(path) and path in mounts()))
 
 
 def _is_read_only(file: Path) -> bool:
