@@ -753,3 +753,51 @@ def test_member_names_the_clients_that_the_last_step_of_a_rotation_would_lock_ou
     for place, (keyring, name) in enumerate([(used, "renewed"), (KEYRING, "half-renewed"), (used, "half-renewed")], 2_000):
         wire.client(client_key(keyring, Role.WRITER, name), place).say(0, b"hello")
     assert member.channels.names_with_old_keys() == ["cron", "half-renewed"]
+
+
+def pass_minutes(wire, member, minutes, meanwhile):
+    for _ in range(minutes):
+        meanwhile()
+        wire.now_ns += 60 * SECOND_NS
+        member.channels.forget_silent_clients()
+
+
+def test_a_recording_neither_keeps_a_silent_client_known_nor_brings_it_back(wire):
+    member, client = acquainted(wire)
+    deliver(wire, client, in_parts(client, bytes(150)))
+    recording, heard = [sent.data for sent in wire.recorded if sent.place == client.here], len(member.heard)
+    del wire.processes[client.here]
+    pass_minutes(wire, member, 8, lambda: deliver(wire, client, recording))
+    assert (member.channels.clients, len(member.heard)) == (0, heard)
+
+
+def test_frames_from_before_a_client_was_forgotten_count_at_neither_end(wire):
+    member, client = acquainted(wire)
+    recording = list(wire.recorded)
+    pass_minutes(wire, member, 7, member.channels.begin_burst)
+    client.say(0, b"again")
+    member.say(client.channels.node, b"welcome")
+    nonces = [(sent.place, sent.data[:HEADER_BYTES]) for sent in wire.frames()]
+    assert len(set(nonces)) == len(nonces)
+    for sent in recording:
+        wire.processes[sent.to].receive(sent.place, sent.data)
+    assert [frame for _, frame in member.heard + client.heard] == [b"hello", b"again", b"answer", b"welcome"]
+
+
+@pytest.mark.parametrize("keys", [ALICE, client_key(new_keyring(), Role.WRITER, "bob")], ids=["revoked", "foreign"])
+def test_parts_without_a_valid_key_leave_no_state_and_get_no_longer_reply(wire, keys):
+    member, client = wire.member(0, revoked(KEYRING, "alice")), wire.client(keys)
+    deliver(wire, client, in_parts(client, bytes(150))[:1])
+    assert (member.channels.clients, member.channels.in_parts._incomplete) == (0, {})
+    assert max(len(sent.data) for sent in wire.recorded if sent.to == client.here) <= OVERHEAD_BYTES
+
+
+def test_a_report_of_lost_parts_counts_once_and_only_for_its_sender(wire):
+    member, writer = acquainted(wire)
+    wire.member(1).say(0, b"hello")
+    reader = wire.client(client_key(KEYRING, Role.READER, "bob"), 2_000)
+    reader.say(0, parts.LOSS_NOTICE)
+    assert [allows_parts(member, node) for node in (reader.channels.node, writer.channels.node, ALL)] == [False, True, True]
+    wire.now_ns += 5 * SECOND_NS
+    deliver(wire, reader, [sent.data for sent in wire.frames() if sent.place == reader.here])
+    assert allows_parts(member, reader.channels.node)

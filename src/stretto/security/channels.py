@@ -346,8 +346,7 @@ class SecureChannels:
                 if peer is None or sealed[3] >= WAYS:
                     self._on_other_datagram(endpoint, sealed)
                     continue
-                opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
-                whole = self.accept(peer, opener.open(sealed))
+                whole = self.accept(peer, self._open(peer, sealed))
             except Refused as refused:
                 refuse(refused.reason)
                 continue
@@ -367,8 +366,7 @@ class SecureChannels:
         peer = self._peers.get(sealed[8:START_BYTES])
         if peer is None or sealed[3] >= WAYS:
             raise Refused(_NOT_KNOWN)
-        opener = peer.openers[sealed[3]] or self._opener(peer, sealed[3])
-        frame = opener.open(sealed)
+        frame = self._open(peer, sealed)
         return self._source_of(peer, frame), frame
 
     def claimed_sender(self, sealed: bytes) -> Address | None:
@@ -382,12 +380,15 @@ class SecureChannels:
             raise Refused(_NOT_ITS_NAME)
         return self._owner.endpoints.get(peer.node, peer.place)
 
-    def _opener(self, peer: _Peer, way: int) -> Opener:
-        receiver = ALL if way == TO_ALL else self.node if self._role == _MEMBER else self.instance
-        opener = peer.made[way] or Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
-        peer.made[way] = peer.openers[way] = opener
-        peer.is_heard = True
-        return opener
+    def _open(self, peer: _Peer, sealed: bytes) -> bytes:
+        """Decrypt a frame. Only one that is authentic and new shows that its sender is alive. Raises Refused."""
+        way = sealed[3]
+        if (opener := peer.made[way]) is None:
+            receiver = ALL if way == TO_ALL else self.node if self._role == _MEMBER else self.instance
+            opener = peer.made[way] = Opener(_way_key(peer.secret, way, peer.instance, receiver), peer.numbers[way])
+        frame = opener.open(sealed)
+        peer.openers[way], peer.is_heard = opener, True
+        return frame
 
     def _on_other_datagram(self, endpoint: int, data: bytes) -> None:
         """Handle a datagram that is no sealed frame of a known process. Raises Refused if it is no message of the handshake either."""
