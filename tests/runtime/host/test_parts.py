@@ -67,3 +67,19 @@ def test_a_frame_that_waits_for_a_connection_survives_a_later_introduction(play,
 def test_a_whole_result_supersedes_earlier_replies_but_a_full_datagram_does_not(size, needed):
     replies = [QueryReply(0, number, 0, b"", (bytes(size),)) for number in (1, 2, 3)]
     assert [reply.number for reply in replies if not replies[-1].supersedes(reply, Limits().max_datagram_bytes)] == needed
+
+
+def test_a_datagram_that_is_too_large_for_a_client_waits_for_its_connection(play, tmp_path):
+    async def scenario(hosting):
+        (replica, *_), client = await acquainted(hosting)
+
+        def echo_by_a_narrow_path(source, note):
+            replica.port.transport.limit_datagrams(source, 600)
+            replica.port.send(source, note)
+
+        replica.reaction = echo_by_a_narrow_path
+        client.port.send(0, Note(1, bytes(1_000)))
+        await hosting.until(lambda: client.got or replica.port.metrics()["stream_frames_dropped"])
+        assert (client.numbers(), streamed(replica)) == ([1], [1])
+
+    play(with_keys(local_config(3), tmp_path), scenario)

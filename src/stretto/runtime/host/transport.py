@@ -283,7 +283,11 @@ class Transport:
         """The frames that wait for the client are sealed again: after a later introduction, it would take them for replays."""
         waiting = () if self.encryption is None else self.streams.withdraw(client)
         self.streams.identify(connection, client)
-        self.stream(waiting, [client])
+        for message in waiting:
+            if isinstance(message, bytes):  # a sealed datagram; see `_pass_on_by_size`
+                self.streams.send(client, message, message)
+            else:
+                self.stream([message], [client])
 
     def is_from_member(self, header: bytes) -> bool:
         sender = claimed_sender(header) if self.encryption is None else self.encryption.channels.claimed_sender(header)

@@ -92,9 +92,9 @@ class SendQueue:
         self._acknowledged = self._end = self._written
         self._transport = None
 
-    def withdraw(self) -> list[Message]:
-        """Empty a queue that has had no transport, and return its messages. Frames without a message are dropped."""
-        messages = [message for message, _ in self._in_flight if not isinstance(message, bytes)]
+    def withdraw(self) -> list[Message | bytes]:
+        """Empty a queue that has had no transport, and return its messages."""
+        messages = [message for message, _ in self._in_flight]
         self.clear()
         self._counters["dropped"] -= len(messages)
         return messages

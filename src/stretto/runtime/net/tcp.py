@@ -235,7 +235,7 @@ class Streams:
             self.peers[destination] = _Client(self, destination) if is_client(destination) else _Member(self, destination)
         return self.peers[destination]
 
-    def withdraw(self, client: Address) -> list[Message]:
+    def withdraw(self, client: Address) -> list[Message | bytes]:
         """Take back the messages that wait for this client to connect."""
         peer = self.peers.get(client)
         return [] if peer is None or peer.connection is not None else peer.queue.withdraw()
