@@ -226,8 +226,8 @@ def test_no_import_cycle_passes_through_the_init_of_a_package() -> None:
 def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
     speculating = ["SpeculatingReplica", "PeerReplica"]
     between = {"unreplicated": [], "speculative": speculating, "adaptive": speculating}.get(name, ["PeerReplica"])
-    replica = protocol(name).replica
-    made = (replica.func if isinstance(replica, partial) else replica).load()
+    replica = protocol(name).replica.load()
+    made = replica.func if isinstance(replica, partial) else replica
     assert [base.__name__ for base in made.__mro__[1:]] == [*between, "Replica", "ABC", "object"]
 
 

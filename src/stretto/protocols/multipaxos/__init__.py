@@ -19,9 +19,15 @@ def _replica() -> ReplicaFactory:
     return MultiPaxosReplica
 
 
+def _batched_replica() -> ReplicaFactory:
+    from stretto.protocols.multipaxos.replica import MultiPaxosReplica
+
+    return partial(MultiPaxosReplica, batched=True)
+
+
 _MESSAGES: tuple[type[Message], ...] = (Request, Reply, *PEER_MESSAGES, *LEADER_LOG_MESSAGES)
 
 MULTIPAXOS = ProtocolDefinition("multipaxos", _MESSAGES, RECORDS, Deferred(_replica), LeaderClient, observer=OBSERVER)
 MULTIPAXOS_BATCHED = ProtocolDefinition(
-    "multipaxos-batched", _MESSAGES, RECORDS, partial(Deferred(_replica), batched=True), LeaderClient, observer=OBSERVER
+    "multipaxos-batched", _MESSAGES, RECORDS, Deferred(_batched_replica), LeaderClient, observer=OBSERVER
 )
