@@ -67,6 +67,7 @@ def measure_in(names: Sequence[str], plan: Plan, config: ClusterConfig, progress
         definition.usual_sequencers,
         config.order,
         definition.observer is not None,
+        makes_keys=False,
     ) as site:
         for name, reason in site.skipped.items():
             raise ConfigurationError(f"{name} is not available on this machine: {reason}", key="--degrade")

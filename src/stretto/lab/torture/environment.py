@@ -21,6 +21,7 @@ from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
 from stretto.lab.torture.schedule import CLOCKS_SET, DEGRADATION_KINDS, KINDS, NO_MULTICAST, PAUSED_VM, RESTORE, Need
 from stretto.lab.torture.slow_syncs import slower_syncs
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.security.keys import new_keyring, write_keys
 
 T = TypeVar("T")
 
@@ -58,11 +59,13 @@ def environment(
     sequencers: int = 0,
     order: Order = "auto",
     has_epochs: bool = True,
+    makes_keys: bool = True,
 ) -> Iterator[Environment]:
     """Start a cluster for these faults and degradations, and on exit remove everything that was created.
 
     Inside, this thread is on the clients' host. Faults hit replicas only. Sequencers are numbered after the replicas and have hosts or
-    processes of their own. `has_epochs`: whether the protocol's members can change.
+    processes of their own. `has_epochs`: whether the protocol's members can change. `makes_keys`: whether the cluster gets a keyring of its
+    own, as a new one does, unless STRETTO_KEYS names one.
 
     Raises ConfigurationError or ClusterFailure if the replicas cannot be started.
     """
@@ -97,13 +100,19 @@ def environment(
         if network is not None:
             made_for(["shaping"], network.check_shaping)
         config = _config(network, names, protocol, service, replicas, sequencers, durability)
-        config = msgspec.structs.replace(config, order=order)
+        keys = os.environ.get(KEYS_VARIABLE) or (_new_keyring(directory) if makes_keys else "")
+        config = msgspec.structs.replace(config, order=order, keys=keys and os.path.abspath(keys), security="auto" if keys else "none")
         cluster = LocalCluster.create(directory / "cluster", config, _here if network is None else network.command)
         disks = made_for(["disks"], lambda: [_small_disk(directory, cluster, index) for index in range(replicas)])
         slower = made_for(["syncs"], lambda: made.enter_context(slower_syncs(directory / "slower-syncs")))
         clocks = made.enter_context(own_clocks(directory / "clocks")) if {CLOCKS_SET, PAUSED_VM} & {*kinds} else None
         cluster.start()
         yield Environment(directory, cluster, network, disks or [], names, slower, skipped, clocks)
+
+
+def _new_keyring(directory: Path) -> str:
+    write_keys(file := directory / "cluster.keys", new_keyring())
+    return str(file)
 
 
 def _here(index: int) -> tuple[str, ...]:
@@ -139,7 +148,6 @@ def _config(
             checkpoint_operations=CHECKPOINT_OPERATIONS,
             max_datagram_bytes=Limits().max_datagram_bytes,
         )
-    keys = os.environ.get(KEYS_VARIABLE)
     host = host_address if names is None else replica_name
     members = tuple(Member(host(address), _PORT) for address in range(replicas + sequencers))
     return ClusterConfig(
@@ -150,6 +158,5 @@ def _config(
         durability=durability,
         multicast=Multicast("239.83.84.1", _GROUP_PORT),
         limits=Limits(checkpoint_operations=CHECKPOINT_OPERATIONS),
-        keys=os.path.abspath(keys) if keys else "",
-        security="auto" if keys else "none",
+        security="none",
     ).validate()
