@@ -136,3 +136,9 @@ def test_a_tie_of_four_votes_goes_to_the_undoubted_ones(order: tuple[int, ...]) 
 def test_of_f_plus_two_votes_enough_may_agree_on_a_log_that_was_given_up() -> None:
     votes = {0: vote([A], committed=1), 1: vote([B, C]), 2: replace(vote([B, C]), is_doubted=True)}
     assert merge_supported(votes, numbers([A]), Quorums.of(3).merge_support) == [B, C]
+
+
+def test_more_than_a_majority_of_undoubted_logs_is_refused() -> None:
+    logs = {0: vote([A]), 1: vote([A]), 2: vote([B]), 3: vote([B])}
+    with pytest.raises(AssertionError, match="supported at once"):
+        merge_supported(logs, {}, 2)

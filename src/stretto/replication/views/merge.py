@@ -59,6 +59,7 @@ def supported(votes: Mapping[int, DoViewChange], base: int, base_hash: bytes, ne
         winners = [summary for summary, count in counts.items() if count >= needed and chain(running, at_next[summary]) == summary]
         if not winners:
             return kept
+        assert len(winners) == 1 or len(undoubted) < len(logs), "two logs are supported at once, though no vote is doubted"
         trusted = [log[position][0] for log in undoubted if position in log]
         running = max(winners, key=lambda summary: (counts[summary], trusted.count(summary)))
         kept.append(at_next[running])
