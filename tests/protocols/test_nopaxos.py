@@ -13,7 +13,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos import NOPAXOS
 from stretto.protocols.nopaxos.client import NoPaxosClient
 from stretto.protocols.nopaxos.merging import merge
-from stretto.protocols.nopaxos.messages import NO_OP, NoPaxosReply, OpenSession, SequencerAlive, SessionOpened, Stamped
+from stretto.protocols.nopaxos.messages import NO_OP, NoPaxosReply, OpenSession, Sequenced, SequencerAlive, SessionOpened
 from stretto.protocols.nopaxos.sequencer import Sequencer
 from stretto.replication.messages import DoViewChange, Request, Results
 from stretto.replication.rsm.log import EMPTY_HASH, chain
@@ -113,7 +113,7 @@ def test_a_sequencer_stamps_for_the_highest_view_that_asked_and_counts_from_one(
     sequencer = cast(Sequencer, stage.nodes[4])
     call = Request(CLIENT_BASE, 0, 1, 0, 0, (b"",))
     sequencer.on_message(CLIENT_BASE, call)
-    assert stage.waiting(Stamped) == []
+    assert stage.waiting(Sequenced) == []
     for leader, view, opened, number in ((1, 4, True, 1), (0, 4, False, 2), (0, 3, False, 3), (1, 4, True, 4), (2, 5, True, 1)):
         sequencer.on_message(leader, OpenSession(view, stage.replicas[0].group.cluster_id))
         assert [cast(SessionOpened, flight.message).view for flight in stage.waiting(SessionOpened)] == [view] * opened
@@ -122,8 +122,8 @@ def test_a_sequencer_stamps_for_the_highest_view_that_asked_and_counts_from_one(
         sequencer.on_message(CLIENT_BASE + 1, call)
         stage.lose(to=1)
         stage.lose(to=2)
-        (stamp,) = stage.waiting(Stamped)
-        assert cast(Stamped, stamp.message) == Stamped(max(view, 4), sequencer.incarnation, number, call)
+        (stamp,) = stage.waiting(Sequenced)
+        assert cast(Sequenced, stamp.message) == Sequenced(max(view, 4), sequencer.incarnation, number, call)
         sequencer.check_invariants()
         stage.lose()
     assert sequencer.metrics()["ignored_messages"]["request that names another client"] == 5

@@ -13,7 +13,7 @@ from stretto.core.incarnations import new_incarnation
 from stretto.core.node import Address, Message
 from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
-from stretto.protocols.nopaxos.messages import SessionOpened, Stamped
+from stretto.protocols.nopaxos.messages import Sequenced, SessionOpened
 from stretto.protocols.nopaxos.replica import NoPaxosReplica
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, Actions, Gate, Rules
 from stretto.replication.group import Group, Status, cluster_id_of
@@ -245,11 +245,11 @@ def test_only_an_admin_may_read_the_whole_state_and_wait_to_become_a_member(role
 
 
 def test_messages_of_sequencers() -> None:
-    stamped = Stamped(VIEW, 9, 1, request())
+    stamped = Sequenced(VIEW, 9, 1, request())
     gate = Recorder(NoPaxosReplica.rules)
     assert gate.take(SEQUENCER, stamped) == gate.take(2, stamped) == ["handle"]
     assert gate.take(CLIENT, stamped) == "from a sender that may not send it"
-    assert gate.take(SEQUENCER, Stamped(VIEW + 1, 9, 1, request())) == "of a higher view"
+    assert gate.take(SEQUENCER, Sequenced(VIEW + 1, 9, 1, request())) == "of a higher view"
     assert gate.take(SEQUENCER, SessionOpened(VIEW, 9)) == ["handle"]
     assert gate.take(2, SessionOpened(VIEW, 9)) == "from a sender that may not send it"
     assert Recorder(NoPaxosReplica.rules, view=VIEW + 1).take(SEQUENCER, SessionOpened(VIEW + 1, 9)) == "not the leader"

@@ -187,7 +187,7 @@ def opened():
 def test_a_request_stamped_far_ahead_is_not_taken(opened):
     world, client = opened
     replica = world.replicas[1]
-    replica.clock.stamps.limit_ns, replica.clock.stamps.allows = 100, lambda time_ns: False
+    replica.clock.timestamps.limit_ns, replica.clock.timestamps.allows = 100, lambda time_ns: False
     replica.renew_preconditions()
     world.call(client, b"plain")
     [flight] = world.waiting(Request, to=1)

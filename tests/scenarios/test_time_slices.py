@@ -7,7 +7,7 @@ from acting import MS, open_sessions, operations
 
 from stretto import catalog
 from stretto.core.state_machine import NullMachine
-from stretto.protocols.nopaxos.messages import Stamped
+from stretto.protocols.nopaxos.messages import Sequenced
 from stretto.replication.admission import MAX_SLICES_AHEAD
 from stretto.replication.messages import GetTime, Query, QueryReply, Request, TimeReply
 from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
@@ -40,7 +40,7 @@ def burst(name, count, reads=False, operation_ms=4):
         stage.call(client, bytes([number]), reads)
     if definition.usual_sequencers:
         stage.deliver(Request)
-    stage.deliver(Request, Stamped, Query, to=0)
+    stage.deliver(Request, Sequenced, Query, to=0)
     return stage, leader, first
 
 

@@ -164,7 +164,7 @@ try_to_open(Shortcut *self, PyObject *replica, PyObject *message)
 typedef struct {
     PyObject *request, *record, *encoded, *executed_at, *result, *undo;
     long long position, size, operations, began_ns;
-    int is_late; /* stamped before the entry before it */
+    int is_late; /* timestamped before the entry before it */
 } Entry;
 
 /* Returns whether the disk, if there is one, takes requests of any size. It may fill up while the shortcut is open. */

@@ -64,7 +64,7 @@ QUERIES_ONLY = ReplyTemplate(Message, (), 0)
 class Preconditions(NamedTuple):
     """The conditions that hold while the shortcut is open. `_shortcut.c` reads the fields in this order.
 
-    A request fits if its entry leaves the log below `until` and `until_bytes`, it is stamped `limit_ns` at the latest, and its client has
+    A request fits if its entry leaves the log below `until` and `until_bytes`, its timestamp is at most `limit_ns`, and its client has
     an address from `clients_from` on. `columns`: the lists that get an item for each entry, those of the log first. The shortcut
     closes when the execution time of `admission` exceeds `due_ns`.
     """
@@ -148,7 +148,7 @@ class SpeculatingReplica(PeerReplica):
         return Preconditions(
             min(until, state.committed + admission.max_uncommitted),
             min(checkpoints.due_bytes, log.size_at(state.committed) + admission.max_uncommitted_bytes, NEVER),
-            min(self.stamps.limit_ns, NEVER),
+            min(self.timestamps.limit_ns, NEVER),
             group.n + len(self.config.sequencers),
             state,
             log,

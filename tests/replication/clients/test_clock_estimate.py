@@ -17,14 +17,14 @@ def test_a_client_uses_the_highest_reported_time():
     clock = ClientClock(port, 3, None)
     clock.take(0, reply(port, FRESH))
     clock.take(1, reply(port, FRESH, -HOUR))
-    assert clock.stamp() == T
+    assert clock.timestamp() == T
 
 
 def test_a_client_stamps_with_the_median_if_replicas_report_only_their_wall_clocks():
     clock = ClientClock(ClockPort(CLIENT), 3, None)
     for replica, wall_ns in enumerate((T + HOUR, T, T - HOUR)):
         clock.take(replica, TimeReply(0, wall_ns))
-    assert clock.stamp() == T
+    assert clock.timestamp() == T
 
 
 def test_a_client_stamps_with_the_time_of_a_replica_that_told_only_its_wall_clock_before():
@@ -53,9 +53,9 @@ def test_a_client_takes_no_time_from_replies_that_came_before_or_during_a_pause(
     clock.ask(MS)
     clock.take(1, answer)
     clock.take(2, reply(port, FRESH, HOUR))
-    assert clock.stamp() is None
+    assert clock.timestamp() is None
     clock.take(1, reply(port, FRESH, HOUR))
-    assert clock.stamp() == T + HOUR + MS
+    assert clock.timestamp() == T + HOUR + MS
 
 
 def test_a_client_does_not_stamp_with_the_time_of_another_cluster():
@@ -63,13 +63,13 @@ def test_a_client_does_not_stamp_with_the_time_of_another_cluster():
     clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=previous)
     clock.take(0, late)
     clock.set_cluster_tag(cluster_tag_of(previous))
-    assert clock.stamp() == T
+    assert clock.timestamp() == T
     port.advance(MS)
     clock.set_cluster_tag(cluster_tag_of(present))
     clock.take(0, late)
-    assert clock.stamp() is None
+    assert clock.timestamp() is None
     clock.take(0, replace(reply(port, FRESH, HOUR), life=present))
-    assert clock.stamp() == T + HOUR + MS
+    assert clock.timestamp() == T + HOUR + MS
 
 
 def test_a_client_does_not_stamp_with_stale_times():
@@ -77,7 +77,7 @@ def test_a_client_does_not_stamp_with_stale_times():
     clock = ClientClock(port, 3, None)
     for replica in range(3):
         clock.take(replica, reply(port, STALE))
-    assert clock.stamp() is None
+    assert clock.timestamp() is None
 
 
 @pytest.mark.parametrize(("cluster_ns", "median_ns", "taken_ns"), [(T + 2, T + 3, T + 3), (T + 2, 0, T + 2), (0, 0, T + 1)])
@@ -93,7 +93,7 @@ def test_a_client_without_a_wall_clock_stamps_with_its_own_time_whatever_it_is_t
     for replica in range(3):
         clock.take(replica, reply(port, FRESH))
     port.advance(HOUR)
-    assert clock.stamp() == HOUR
+    assert clock.timestamp() == HOUR
 
 
 def test_a_client_makes_do_with_a_minority_only_until_a_majority_answers_again():
@@ -184,9 +184,9 @@ def test_a_client_stamps_nothing_once_its_wall_clock_shows_a_pause():
     port = ClockPort(CLIENT, replicas=1)
     clock = ClientClock(port, 1, None)
     clock.take(0, reply(port, KEPT))
-    assert (clock.is_known, clock.stamp()) == (True, T)
+    assert (clock.is_known, clock.timestamp()) == (True, T)
     port.error_ns = HOUR
-    assert (clock.is_known, clock.stamp()) == (False, None)
+    assert (clock.is_known, clock.timestamp()) == (False, None)
 
 
 def poll(port, clock, *round_trips_ms):

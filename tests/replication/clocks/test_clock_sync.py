@@ -178,11 +178,11 @@ def test_one_wrong_clock_does_not_matter(error_ns: int) -> None:
         port, clock = clock_of(error_ns=own)
         hear(clock, port, *others)
         now = T + port.now_ns
-        assert clock.stamps.allows(now)
-        assert clock.stamps.allows(now - HOUR)
-        assert clock.stamps.allows(now + 199 * MS)
-        assert not clock.stamps.allows(now + 203 * MS)
-        assert not clock.stamps.allows(now + HOUR)
+        assert clock.timestamps.allows(now)
+        assert clock.timestamps.allows(now - HOUR)
+        assert clock.timestamps.allows(now + 199 * MS)
+        assert not clock.timestamps.allows(now + 203 * MS)
+        assert not clock.timestamps.allows(now + HOUR)
         if own:
             assert any(event == "clock differs from the others'" for event, _ in port.reports)
 
@@ -190,21 +190,21 @@ def test_one_wrong_clock_does_not_matter(error_ns: int) -> None:
 def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
     port, clock = clock_of()
     hear(clock, port, 0, 0)
-    assert clock.stamps.allows(T)
-    limit = clock.stamps.limit_ns
+    assert clock.timestamps.allows(T)
+    limit = clock.timestamps.limit_ns
     port.advance(2_000 * MS)
-    assert clock.stamps.limit_ns == limit
-    assert clock.stamps.allows(T + 2_000 * MS)
+    assert clock.timestamps.limit_ns == limit
+    assert clock.timestamps.allows(T + 2_000 * MS)
 
 
 def test_a_replica_that_has_just_started_allows_no_timestamp_until_it_has_heard_the_others() -> None:
     port, clock = clock_of()
-    assert not clock.stamps.allows(T), "a merge could put it behind the first lease of a new cluster"
+    assert not clock.timestamps.allows(T), "a merge could put it behind the first lease of a new cluster"
     clock.state.append(Request(CLIENT, OPEN_SESSION, 1, T - HOUR, 0, ()))
     clock.state.commit_up_to(1)
-    assert not clock.stamps.allows(T), "its wall clock may be ahead of the cluster's time"
+    assert not clock.timestamps.allows(T), "its wall clock may be ahead of the cluster's time"
     hear(clock, port, 0, 0)
-    assert clock.stamps.allows(T)
+    assert clock.timestamps.allows(T)
 
 
 def test_a_server_drops_a_request_of_another_century() -> None:
@@ -217,11 +217,11 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert server.group.ignored == {"stamped far ahead of the cluster's time": 1}
     server.on_message(CLIENT, Request(CLIENT, OPEN_SESSION, 2, T, 0, ()))
     assert len(port.take_sent()) == 1
-    limit_ns = server.clock.stamps.limit_ns
+    limit_ns = server.clock.timestamps.limit_ns
     port.advance(MS)
     server.on_message(CLIENT, Request(CLIENT, OPEN_SESSION, 3, T, 0, ()))
     assert len(port.take_sent()) == 1
-    assert server.clock.stamps.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
+    assert server.clock.timestamps.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
     reported = TimeReply(
         5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.cluster_id, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True
@@ -340,7 +340,7 @@ def test_a_client_that_reaches_only_a_replica_whose_clock_is_wrong_stamps_with_t
         client_port.end_burst(client)
     stamps = {message.time_ns for _, message in client_port.sent if isinstance(message, Request) and message.operations}
     assert stamps
-    assert all(clock.stamps.allows(stamp) for stamp in stamps)
+    assert all(clock.timestamps.allows(stamp) for stamp in stamps)
 
 
 def test_no_reply_makes_a_timestamp_that_cannot_be_sent() -> None:

@@ -64,7 +64,7 @@ def test_a_follower_asks_its_leader_in_return_if_it_lacks_the_time(lack):
     assert asked(port) == [0]
 
 
-@pytest.mark.parametrize("need", [ClusterClock.stamp, lambda clock: clock.is_with([1, 2], 2)], ids=["stamp", "members"])
+@pytest.mark.parametrize("need", [ClusterClock.timestamp, lambda clock: clock.is_with([1, 2], 2)], ids=["stamp", "members"])
 def test_a_leader_that_needs_the_time_asks_at_once(need):
     port, clock = clock_of()
     port.advance(100 * MS)

@@ -16,7 +16,7 @@ from stretto.core.errors import ClusterReset
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, AdaptiveReply
-from stretto.protocols.nopaxos.messages import Stamped
+from stretto.protocols.nopaxos.messages import Sequenced
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.replication.messages import GetResult, Query, Request, WrongCluster
 from stretto.services.service import ServiceMachine
@@ -150,9 +150,9 @@ def test_one_replica_is_not_believed(name: str) -> None:
     stage.call(client, b"before")
     stage.run(50 * MS)
     call = stage.call(client, b"x")
-    kinds = (Request, Stamped)
+    kinds = (Request, Sequenced)
     (request, *_) = [flight.message for flight in stage.in_flight if isinstance(flight.message, kinds)]
-    request = request.request if isinstance(request, Stamped) else request
+    request = request.request if isinstance(request, Sequenced) else request
     for _ in range(2):
         client.on_message(1, WrongCluster(request.session, request.number))
     assert call not in stage.results

@@ -48,7 +48,7 @@ def test_a_client_whose_machine_has_slept_stamps_with_the_present_time():
     assert cluster.ahead_s() == about(0)
 
 
-def test_a_client_that_was_idle_asks_before_it_stamps():
+def test_a_client_that_was_idle_asks_before_it_timestamps():
     cluster = Cluster()
     cluster.call()
     cluster.set_clocks(HOUR_S)
@@ -165,7 +165,7 @@ def test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns(
 
 
 @pytest.mark.thorough
-def test_a_time_that_only_the_leader_has_stamps_no_call(monkeypatch):
+def test_a_time_that_only_the_leader_has_timestamps_no_call(monkeypatch):
     """The next leader need not hear of that time, and would jump to the witness's."""
     cluster = Cluster(durability="disk")
     leader, restarted, witness = cluster.replicas

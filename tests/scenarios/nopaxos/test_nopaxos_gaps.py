@@ -6,7 +6,7 @@ from acting import MS, open_sessions
 
 from stretto.catalog import protocol
 from stretto.core.state_machine import NullMachine
-from stretto.protocols.nopaxos.messages import GapCommit, GapRequest, SequencerAlive, Stamped
+from stretto.protocols.nopaxos.messages import GapCommit, GapRequest, Sequenced, SequencerAlive
 from stretto.replication.messages import Request
 from stretto.testing.stage import Stage
 
@@ -19,7 +19,7 @@ def with_gap():
     for client in clients:
         stage.call(client, b"x")
     stage.deliver(Request)
-    stage.in_flight.remove(stage.waiting(Stamped, to=1)[0])
+    stage.in_flight.remove(stage.waiting(Sequenced, to=1)[0])
     stage.settle()
     stage.fire(1, "gap")
     return stage, position

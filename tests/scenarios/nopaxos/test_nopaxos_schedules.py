@@ -17,12 +17,12 @@ from stretto.protocols.nopaxos.messages import (
     NO_OP,
     GapCommit,
     GapRequest,
+    LeaderGapRequest,
     NoPaxosReply,
     OpenSession,
+    Sequenced,
     SequencerAlive,
     SessionOpened,
-    Stamped,
-    StampRequest,
     SuspectSequencer,
     Sync,
     SyncReply,
@@ -58,7 +58,7 @@ def test_two_delays_and_a_sequencer() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
-    assert stage.deliver(Stamped) == 3
+    assert stage.deliver(Sequenced) == 3
     stage.deliver(NoPaxosReply, source=1)
     stage.deliver(NoPaxosReply, source=2)
     assert handle not in stage.results
@@ -75,7 +75,7 @@ def test_stamps_out_of_order_wait_for_each_other() -> None:
     first = replicas[0].state.log.last + 1
     stamp(stage, one, b"1")
     stamp(stage, two, b"2")
-    for flight in reversed(stage.waiting(Stamped, to=1)):
+    for flight in reversed(stage.waiting(Sequenced, to=1)):
         stage.deliver_one(flight)
     assert operations(replicas[1], first) == [b"1", b"2"]
     assert "gap" not in stage.ports[1].timers
@@ -87,7 +87,7 @@ def test_a_follower_that_missed_a_stamp_gets_it_from_the_leader(n: int) -> None:
     one, two = open_sessions(stage, 2)
     first = replicas[0].state.log.last + 1
     handles = [stamp(stage, one, b"1"), stamp(stage, two, b"2")]
-    (lost, *_) = stage.waiting(Stamped, to=1)
+    (lost, *_) = stage.waiting(Sequenced, to=1)
     stage.in_flight.remove(lost)
     stage.settle()
     assert operations(replicas[1], first) == []
@@ -107,9 +107,9 @@ def test_entries_from_the_leader_leave_the_reorder_buffer() -> None:
     first = leader.state.log.last + 1
     stamp(stage, one, b"1")
     stamp(stage, two, b"2")
-    (lost, *_) = stage.waiting(Stamped, to=1)
+    (lost, *_) = stage.waiting(Sequenced, to=1)
     stage.in_flight.remove(lost)
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     assert list(r1.ordering.out_of_order) == [first + 1]
     r1.on_message(0, GapCommit(leader.group.incarnations, 0, first, tuple(leader.state.log.entries(first))))
     r1.check_invariants()
@@ -123,7 +123,7 @@ def test_a_second_gap_is_asked_for_at_once() -> None:
     first = replicas[0].state.log.last + 1
     for number, client in enumerate(clients, 1):
         stamp(stage, client, b"%d" % number)
-    for lost in stage.waiting(Stamped, to=1)[::2]:
+    for lost in stage.waiting(Sequenced, to=1)[::2]:
         stage.in_flight.remove(lost)
     stage.settle()
     stage.fire(1, "gap")
@@ -140,11 +140,11 @@ def test_a_leader_that_missed_a_stamp_gets_it_from_a_follower(n: int) -> None:
     one, two, three = open_sessions(stage, 3)
     first = replicas[0].state.log.last + 1
     handles = [stamp(stage, one, b"1"), stamp(stage, two, b"2"), stamp(stage, three, b"3")]
-    for flight in stage.waiting(Stamped):
-        number, receiver = cast(Stamped, flight.message).number, flight.destination
+    for flight in stage.waiting(Sequenced):
+        number, receiver = cast(Sequenced, flight.message).number, flight.destination
         if (number % 3 == 1 and receiver != n - 1) or (number % 3 == 2 and receiver != 1):
             stage.in_flight.remove(flight)
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.run(10 * MS)
     assert logs(replicas, first) == [[b"1", b"2", b"3"]] * n
     assert all(stage.results[handle] == b"" for handle in handles)
@@ -156,7 +156,7 @@ def test_a_request_that_no_replica_has_becomes_a_no_op_and_its_retransmission_ru
     one, two = open_sessions(stage, 2)
     first = replicas[0].state.log.last + 1
     lost = stamp(stage, one, b"lost")
-    stage.lose(Stamped)
+    stage.lose(Sequenced)
     later = stamp(stage, two, b"later")
     stage.settle()
     assert later not in stage.results
@@ -177,9 +177,9 @@ def test_only_stamped_requests_that_no_replica_has_become_no_ops() -> None:
     first = replicas[0].state.log.last + 1
     for client in (one, two):
         stamp(stage, client, b"lost")
-    stage.lose(Stamped)
+    stage.lose(Sequenced)
     stamp(stage, three, b"kept")
-    stage.lose(Stamped, to=0)
+    stage.lose(Sequenced, to=0)
     stage.run(28 * MS, lambda flight: not isinstance(flight.message, Request | GapRequest))
     assert logs(replicas, first) == [[b"", b"", b"kept"]] * 3
     assert replicas[0].metrics()["no_ops"] == 2
@@ -192,7 +192,7 @@ def test_later_stamps_do_not_put_off_the_request_for_a_missing_one() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stamp(stage, client, b"lost")
-    stage.lose(Stamped, to=1)
+    stage.lose(Sequenced, to=1)
     for _ in range(10):
         stamp(stage, client, b"later")
         stage.run(MS // 10)
@@ -206,8 +206,8 @@ def test_a_leader_learns_from_a_followers_request_what_it_has_missed() -> None:
     first = replicas[0].state.log.last + 1
     for client, receiver in ((one, 2), (two, 1)):
         stamp(stage, client, b"%d" % receiver)
-        stage.deliver(Stamped, to=receiver)
-        stage.lose(Stamped)
+        stage.deliver(Sequenced, to=receiver)
+        stage.lose(Sequenced)
     stage.run(4 * MS, lambda flight: flight.source < 3)
     assert logs(replicas, first)[:2] == [[b"2"], [b"2", b"1"]]
 
@@ -221,8 +221,8 @@ def test_a_follower_passes_on_only_the_stamps_that_it_is_asked_for() -> None:
     origin = r1.state.log.last
 
     def numbers(first: int, last: int) -> list[int]:
-        r1.on_message(0, StampRequest(r0.group.incarnations, 3, first, last))
-        passed_on = [cast(Stamped, flight.message).number for flight in stage.waiting(Stamped)]
+        r1.on_message(0, LeaderGapRequest(r0.group.incarnations, 3, first, last))
+        passed_on = [cast(Sequenced, flight.message).number for flight in stage.waiting(Sequenced)]
         stage.lose()
         return passed_on
 
@@ -247,7 +247,7 @@ def test_the_loss_of_the_last_stamp_before_a_silence_is_noticed() -> None:
     stage, replicas = stage_of(3)
     (client,) = open_sessions(stage, 1)
     stamp(stage, client, b"x")
-    stage.lose(Stamped, to=0)
+    stage.lose(Sequenced, to=0)
     stage.run(40 * MS, lambda flight: not isinstance(flight.message, Request))
     assert len({replica.state.committed for replica in replicas}) == 1
     assert replicas[0].state.log.entry_at(replicas[0].state.log.last).operations == (b"x",)
@@ -256,10 +256,10 @@ def test_the_loss_of_the_last_stamp_before_a_silence_is_noticed() -> None:
 def leader_appends_a_no_op(stage: Stage, one: Client, two: Client) -> list[int]:
     """The first call's stamp reaches only r2. The leader does not learn of it, and appends a no-op, which reaches only r1."""
     handles = [stamp(stage, one, b"lost")]
-    stage.lose(Stamped, to=0)
-    stage.lose(Stamped, to=1)
+    stage.lose(Sequenced, to=0)
+    stage.lose(Sequenced, to=1)
     handles.append(stamp(stage, two, b"later"))
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     for _ in range(2):
         stage.fire(0, "gap")
         stage.lose(GapRequest)
@@ -378,7 +378,7 @@ def test_a_sequencer_that_was_restarted_stamps_for_no_view_that_it_stamped_for()
     handle = stamp(stage, client, b"x")
     for _ in last:
         stamp(stage, client, b"with the number that is next in the session of before")
-    assert stage.deliver(Stamped) == 12
+    assert stage.deliver(Sequenced) == 12
     assert [replica.state.log.last for replica in replicas] == last == [2, 2, 2]
     stage.run(300 * MS)
     assert {replica.view for replica in replicas} == {3}
@@ -397,7 +397,7 @@ def test_one_replica_that_does_not_hear_from_the_sequencer_starts_no_view() -> N
     (client,) = open_sessions(stage, 1)
 
     def reaches(flight: InFlight) -> bool:
-        return flight.destination != 1 or not isinstance(flight.message, Stamped | SequencerAlive)
+        return flight.destination != 1 or not isinstance(flight.message, Sequenced | SequencerAlive)
 
     stage.run(300 * MS, reaches)
     handle = stage.call(client, b"x")
@@ -535,8 +535,8 @@ def test_a_request_that_was_stamped_twice_runs_once() -> None:
     (request,) = stage.waiting(Request)
     stage.deliver_one(request, again=True)
     stage.deliver_one(request)
-    stage.in_flight.remove(stage.waiting(Stamped, to=2)[0])
-    stage.deliver(Stamped)
+    stage.in_flight.remove(stage.waiting(Sequenced, to=2)[0])
+    stage.deliver(Sequenced)
     assert stage.waiting(NoPaxosReply, source=2) == []
     stage.lose(NoPaxosReply, source=1)
     stage.fire(2, "gap")
@@ -559,14 +559,14 @@ def test_one_reply_of_any_replica_is_enough_if_the_request_is_committed() -> Non
     handle = stage.call(client, b"x")
     (request,) = stage.waiting(Request)
     stage.deliver_one(request)
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.lose()
     for _ in range(2):
         stage.fire(0, "sync")
         stage.settle()
     assert replicas[1].state.committed == replicas[1].state.log.last
     stage.deliver_one(request, again=True)
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.deliver(NoPaxosReply, source=1)
     assert stage.results[handle] == b""
 
@@ -575,7 +575,7 @@ def start_next_view(stage: Stage, keep: Callable[[InFlight], bool]) -> bool:
     """Start a view with an entry whose replies were all lost. Returns whether its call ends, without a timer."""
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.lose()
     cast(NoPaxosReplica, stage.replicas[0]).view_change.start(3, "scenario")
     stage.settle(keep)
@@ -611,7 +611,7 @@ def test_a_request_of_a_dropped_session_is_answered_so() -> None:
 def test_a_request_of_another_cluster_is_answered_so_and_not_as_one_of_a_dropped_session() -> None:
     stage, (r0, *_) = stage_of(3)
     request = Request(CLIENT_BASE, session=1, number=1, time_ns=0, entropy=0, operations=(b"x",))
-    r0.on_message(3, Stamped(0, r0.session.incarnation, 1, request))
+    r0.on_message(3, Sequenced(0, r0.session.incarnation, 1, request))
     assert [type(flight.message) for flight in stage.in_flight] == [WrongCluster]
 
 
@@ -631,7 +631,7 @@ def test_a_leader_that_was_restarted_from_its_disk_ends_its_view() -> None:
     stage, replicas = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.deliver(NoPaxosReply)
     assert stage.results[handle] == b""
     stage.lose()
@@ -650,7 +650,7 @@ def test_a_follower_that_was_restarted_from_its_disk_continues_in_its_view() -> 
     stage, replicas = stage_of(3, durable=True)
     (client,) = open_sessions(stage, 1)
     handle = stamp(stage, client, b"x")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.lose()
     stage.crash(2)
     stage.restart(2)
@@ -686,7 +686,7 @@ def test_a_follower_that_lacks_what_was_compacted_repairs_its_log() -> None:
     missed: list[InFlight] = []
     for _ in range(12):
         stamp(stage, one, b"x")
-        missed += stage.waiting(Stamped, to=2)
+        missed += stage.waiting(Sequenced, to=2)
         stage.settle(reaches)
         stage.fire(0, "sync")
         stage.settle(reaches)
@@ -700,7 +700,7 @@ def test_a_follower_that_lacks_what_was_compacted_repairs_its_log() -> None:
     for late in (missed[0], missed[5]):
         r2.on_message(late.source, late.message)
     stamp(stage, two, b"y")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.fire(2, "gap")
     assert not stage.waiting(GapRequest)
     assert r2.state.log.last == last
@@ -733,7 +733,7 @@ def test_a_follower_asks_for_what_is_missing_behind_its_repaired_log() -> None:
     stage, (r0, _, r2) = stage_of(3)
     one, two, three = open_sessions(stage, 3)
     stamp(stage, one, b"a")
-    stage.lose(Stamped, to=2)
+    stage.lose(Sequenced, to=2)
     stage.settle()
     stage.fire(0, "sync")
     stage.settle(lambda flight: flight.destination != 2)
@@ -741,9 +741,9 @@ def test_a_follower_asks_for_what_is_missing_behind_its_repaired_log() -> None:
     r2.on_message(0, Commit(r0.group.incarnations, 0, committed, r0.state.log.hash_at(committed), None))
     assert r2.group.status is Status.REPAIRING
     stamp(stage, two, b"b")
-    stage.lose(Stamped, to=2)
+    stage.lose(Sequenced, to=2)
     stamp(stage, three, b"c")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.fire(2, "gap")
     assert not stage.waiting(GapRequest)
     stage.settle()
@@ -759,7 +759,7 @@ def test_a_replica_that_was_restarted_does_not_speak_for_the_session_that_it_has
     (client,) = open_sessions(stage, 1)
     session = replicas[0].session.incarnation
     stamp(stage, client, b"x")
-    stage.deliver(Stamped)
+    stage.deliver(Sequenced)
     stage.lose()
     for index in (0, 1):
         stage.crash(index)
@@ -770,8 +770,8 @@ def test_a_replica_that_was_restarted_does_not_speak_for_the_session_that_it_has
     assert not r0.session.is_open
     r0.on_message(2, GapRequest(known, 0, last + 1, last + 3))
     assert "gap" not in stage.ports[0].timers
-    r1.on_message(0, StampRequest(known, 0, last, last))
-    assert not stage.waiting(Stamped)
+    r1.on_message(0, LeaderGapRequest(known, 0, last, last))
+    assert not stage.waiting(Sequenced)
 
 
 def test_late_messages_from_the_leader_change_nothing() -> None:
@@ -807,7 +807,7 @@ def test_an_acknowledgement_of_entries_that_the_leader_lacks_is_ignored() -> Non
 def test_buffered_stamps_are_bounded() -> None:
     _, (r0, r1, _) = stage_of(3, limits=Limits(max_pending_requests=2))
     for number in range(100, 104):
-        r1.on_message(3, Stamped(0, r0.session.incarnation, number, NO_OP))
+        r1.on_message(3, Sequenced(0, r0.session.incarnation, number, NO_OP))
     assert len(r1.ordering.out_of_order) == 2
 
 
@@ -828,7 +828,7 @@ def test_a_no_op_is_answered_to_nobody() -> None:
     stage, _ = stage_of(3)
     one, two = open_sessions(stage, 2)
     stamp(stage, one, b"lost")
-    stage.lose(Stamped)
+    stage.lose(Sequenced)
     stamp(stage, two, b"later")
     sent: list[tuple[type, bool]] = []
 

@@ -16,7 +16,7 @@ from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
 from stretto.core.state_machine import SKIPPED, Interrupted, NullMachine, Undo
 from stretto.lab.exploration.ledger import Ledger, operations_of
-from stretto.protocols.nopaxos.messages import Stamped
+from stretto.protocols.nopaxos.messages import Sequenced
 from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, ResultReply
 from stretto.replication.replica import Replica
@@ -214,7 +214,7 @@ def test_the_next_leader_skips_it_if_the_first_one_dies(name: str) -> None:
         replica.skip(*request)
         machine.skips = False
     stage.crash(0)
-    stage.run(500 * MS, lambda flight: not isinstance(flight.message, Request | Stamped))
+    stage.run(500 * MS, lambda flight: not isinstance(flight.message, Request | Sequenced))
     stage.run(2_000 * MS)
     assert stage.results[handle] == SKIPPED
     stage.restart(0)

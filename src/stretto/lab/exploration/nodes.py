@@ -256,7 +256,7 @@ class NodeState(NamedTuple):
     """One state of one node.
 
     `own`: the events that are not messages; `facts`: of a replica that has not stopped, else None; `calls`: the operations that a client
-    has yet to call, `busy`: the one that it waits for; `ignores_messages`: no message will ever have an effect on it; `stamped`: the last
+    has yet to call, `busy`: the one that it waits for; `ignores_messages`: no message will ever have an effect on it; `sequenced`: the last
     number that a sequencer assigned.
     """
 
@@ -267,7 +267,7 @@ class NodeState(NamedTuple):
     calls: tuple[bytes, ...]
     busy: bytes | None
     ignores_messages: bool
-    stamped: int
+    sequenced: int
     steps: dict[Event, Step | None]
 
 
@@ -461,9 +461,9 @@ class NodeTable:
             others = [member for member in range(len(self._config.members)) if self._notices and member != port.address]
             own += [(kind, str(member)) for member in others for kind in (ENDED, LEAVING)]
         ignores_messages = node is None or (is_client and not (actor.calls or actor.busy or isinstance(node, Beginning)))
-        stamped = 0 if is_replica or is_client or node is None else node.metrics()["stamped"]
+        sequenced = 0 if is_replica or is_client or node is None else node.metrics()["stamped"]
         pickled = _pickled(actor) if self.remember else b""
-        return NodeState(port.address, pickled, tuple(own), facts, actor.calls, actor.busy, ignores_messages, stamped, {})
+        return NodeState(port.address, pickled, tuple(own), facts, actor.calls, actor.busy, ignores_messages, sequenced, {})
 
     def _intern_message(self, sent: Sent) -> MessageId:
         key = _message_key(sent)

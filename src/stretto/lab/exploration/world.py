@@ -93,7 +93,7 @@ class World:
         starts = possible_starts(starting=bounds.starting > 0, mistakes=bounds.mistakes > 0)
         self.nodes = NodeTable(definition, bounds.config(definition.name), durable, starts, bounds.notices > 0)
         self.cut = 0
-        """How many moves were not taken because of the bounds on views and stamps."""
+        """How many moves were not taken because of the bounds on views and sequence numbers."""
         self._reduce = reduce
         self._slots: list[Slot] = []
         self._slot_ids: dict[Slot, int] = {}
@@ -103,9 +103,9 @@ class World:
         self._moves: dict[tuple[int, int, int], list[Move]] = {}
         self._replies: dict[int, Sendings] = {}
         self._seen_facts: dict[tuple[int, StateId], int] = {}
-        self._max_stamped = 1 << 62
+        self._max_sequenced = 1 << 62
         self.start = self._begin(definition)
-        self._max_stamped = bounds.stamps + max(self.nodes.states[self.node(self.start, index)].stamped for index in range(self.size))
+        self._max_sequenced = bounds.stamps + max(self.nodes.states[self.node(self.start, index)].sequenced for index in range(self.size))
         self.nodes.remember = remember
 
     # Possible events
@@ -141,7 +141,7 @@ class World:
     def within_bounds(self, state: State) -> bool:
         """Whether no replica has reached a view above the bound, and no sequencer a number above it."""
         nodes = [self.nodes.states[self.node(state, index)] for index in range(self.size)]
-        return all((node.facts is None or node.facts.view <= self.bounds.views) and node.stamped <= self._max_stamped for node in nodes)
+        return all((node.facts is None or node.facts.view <= self.bounds.views) and node.sequenced <= self._max_sequenced for node in nodes)
 
     def successor(self, state: State, index: int, move: Move) -> State:
         """The state after a move; `state` itself if the move only uses up bounds. Raises Violation if a check fails."""
@@ -215,7 +215,7 @@ class World:
         if step.violation is not None:
             return False
         state = self.nodes.states[step.after]
-        return (state.facts is not None and state.facts.view > self.bounds.views) or state.stamped > self._max_stamped
+        return (state.facts is not None and state.facts.view > self.bounds.views) or state.sequenced > self._max_sequenced
 
     def _move(self, events: tuple[Event, ...], before: StateId, step: Step, timers: int, crashes: int) -> Move:
         if step.violation is not None:

@@ -9,7 +9,7 @@ _CLIENT = "stretto.protocols.nopaxos.client"
 _SYNC = "stretto.protocols.nopaxos.synchronisation"
 
 _NO_OPS = ("links.loss=0.1", "links.between_replicas_ns=300000", "timeouts.sync_patience_ms=0.3", "limits.sync_operations=3")
-"""The leader misses stamps, and appends no-ops before the copies of its followers arrive."""
+"""The leader misses requests, and appends no-ops before the copies of its followers arrive."""
 
 MUTANTS = (
     Mutant(

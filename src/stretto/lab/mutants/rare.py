@@ -142,14 +142,14 @@ _VOTES_WITH_AND_WITHOUT_A_NO_OP = Script(
     c1 calls
     s0 gets Request from c0
     s0 gets Request from c1
-    r1 gets Stamped from s0
-    r0 misses Stamped from s0
-    r0 gets Stamped from s0
+    r1 gets Sequenced from s0
+    r0 misses Sequenced from s0
+    r0 gets Sequenced from s0
     r0 timer gap
     r0 timer gap
     r2 gets GapCommit from r0
-    r2 misses Stamped from s0
-    r2 gets Stamped from s0
+    r2 misses Sequenced from s0
+    r2 gets Sequenced from s0
     c1 gets NoPaxosReply from r0
     c1 gets NoPaxosReply from r2
     r1 late leader
@@ -167,12 +167,12 @@ _GAP_WHERE_A_CALL_HAS_COMPLETED = Script(
     c1 calls
     s0 gets Request from c0
     s0 gets Request from c1
-    r0 gets Stamped from s0
-    r2 gets Stamped from s0
+    r0 gets Sequenced from s0
+    r2 gets Sequenced from s0
     c0 gets NoPaxosReply from r0
     c0 gets NoPaxosReply from r2
-    r1 misses Stamped from s0
-    r1 gets Stamped from s0
+    r1 misses Sequenced from s0
+    r1 gets Sequenced from s0
     r1 timer gap
     r1 timer gap
     r1 late leader
@@ -181,7 +181,7 @@ _GAP_WHERE_A_CALL_HAS_COMPLETED = Script(
     """,
 )
 
-_TWO_STAMPS_WITH_ONE_NUMBER = Script(
+_TWO_REQUESTS_WITH_ONE_NUMBER = Script(
     "nopaxos",
     "sequencers=1,operations=2,timers=4,views=4,crashes=2",
     # In view 1, a gets number 1, which only r2 hears. The sequencer restarts, gets the old OpenSession, and gives b number 1 too.
@@ -201,7 +201,7 @@ _TWO_STAMPS_WITH_ONE_NUMBER = Script(
     c0 calls
     c1 calls
     s0 gets Request from c0
-    r2 gets Stamped from s0
+    r2 gets Sequenced from s0
     s0 restarts
     s0 gets OpenSession from r1
     s0 gets Request from c1
@@ -212,7 +212,7 @@ _TWO_STAMPS_WITH_ONE_NUMBER = Script(
     durable=True,
 )
 
-_LEADER_RESTARTS_BETWEEN_TWO_STAMPS = replace(_TWO_STAMPS_WITH_ONE_NUMBER, steps=_TWO_STAMPS_WITH_ONE_NUMBER.steps + "r1 restarts")
+_LEADER_RESTARTS_BETWEEN_TWO_REQUESTS = replace(_TWO_REQUESTS_WITH_ONE_NUMBER, steps=_TWO_REQUESTS_WITH_ONE_NUMBER.steps + "r1 restarts")
 
 MUTANTS = (
     Mutant(
@@ -275,15 +275,15 @@ MUTANTS = (
     ),
     Mutant(
         "nopaxos-request-wins-over-no-op",
-        "In a merge, a no-op in any log replaces the request that was stamped for its position",
+        "In a merge, a no-op in any log replaces the request that was sequenced for its position",
         "stretto.protocols.nopaxos.merging",
         "                merged[index] = NO_OP\n",
         "                pass\n",
         after(_VOTES_WITH_AND_WITHOUT_A_NO_OP),
     ),
     Mutant(
-        "nopaxos-stamps-of-any-incarnation",
-        "Only stamps of the session that the leader took for the view count",
+        "nopaxos-numbers-of-any-incarnation",
+        "Only numbers of the session that the leader took for the view count",
         "stretto.protocols.nopaxos.ordering",
         """\
         if message.incarnation != self.session.incarnation:
@@ -295,7 +295,7 @@ MUTANTS = (
             return group.ignore("stamp of another session")
         if source >= group.n:
 """,
-        after(_TWO_STAMPS_WITH_ONE_NUMBER),
+        after(_TWO_REQUESTS_WITH_ONE_NUMBER),
     ),
     Mutant(
         "nopaxos-leader-resumes-its-view",
@@ -303,7 +303,7 @@ MUTANTS = (
         "stretto.protocols.nopaxos.session",
         "self.resumed |= isinstance(record, StartView)",
         "self.resumed = False",
-        after(_LEADER_RESTARTS_BETWEEN_TWO_STAMPS),
+        after(_LEADER_RESTARTS_BETWEEN_TWO_REQUESTS),
     ),
     Mutant(
         "adaptive-speculative-called-matched",

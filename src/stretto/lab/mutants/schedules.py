@@ -1,9 +1,9 @@
 """Schedules written as text: they lead to a rare state, in which a guided search for a mutant begins.
 
 A line is one step: `c0 calls`, `r1 gets Prepare from r0` (the first such message that this start of r1 has not got), `r1 restarts`,
-`r0 timer resolve`, `r0 late leader` (the timer fires, after a long silence). `r0 misses Stamped from s0` is no step: the next `gets` takes
-the message after that one. Nodes are named as `stretto explore` does. Messages are named by their types alone, so that a schedule still
-fits when their fields change.
+`r0 timer resolve`, `r0 late leader` (the timer fires, after a long silence). `r0 misses Sequenced from s0` is no step: the next `gets`
+takes the message after that one. Nodes are named as `stretto explore` does. Messages are named by their types alone, so that a schedule
+still fits when their fields change.
 """
 
 from __future__ import annotations

@@ -28,11 +28,11 @@ MUTANTS = (
     ),
     Mutant(
         "time-from-old-answers",
-        "A client stamps only with replies of the last two seconds",
+        "A client timestamps only with replies of the last two seconds",
         "stretto.replication.clients.clock_estimate",
         "return now_ns + self.offset_ns if now_ns < self.until_ns",
         "return now_ns + self.offset_ns if self.until_ns > 0",
-        scenario("clocks/test_time.py::test_a_client_that_was_idle_asks_before_it_stamps"),
+        scenario("clocks/test_time.py::test_a_client_that_was_idle_asks_before_it_timestamps"),
     ),
     Mutant(
         "time-by-the-monotonic-clock",
@@ -96,7 +96,7 @@ MUTANTS = (
         _TIMEKEEPING,
         "return sum(self._has_our_time(peer, now_ns) for peer in self._replies) >= self._group.quorums.f",
         "return True",
-        scenario("clocks/test_time.py::test_a_time_that_only_the_leader_has_stamps_no_call"),
+        scenario("clocks/test_time.py::test_a_time_that_only_the_leader_has_timestamps_no_call"),
     ),
     Mutant(
         "time-in-doubt-keeps-its-origin",
@@ -123,8 +123,8 @@ MUTANTS = (
         scenario("clocks/test_time_after_an_outage.py::test_a_leader_does_not_keep_its_origin_after_another_has_led"),
     ),
     Mutant(
-        "time-lowest-answer-stamps",
-        "A client stamps with the highest time that f+1 replicas report",
+        "time-lowest-answer-timestamps",
+        "A client timestamps with the highest time that f+1 replicas report",
         "stretto.replication.clients.clock_estimate",
         "max((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
         "min((reading.offset_ns for reading in reported), default=self.samples.offset_ns)",
@@ -139,7 +139,7 @@ MUTANTS = (
         scenario("clocks/test_time.py::test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease"),
     ),
     Mutant(
-        "stamp-judged-by-a-former-view",
+        "timestamp-judged-by-a-former-view",
         "The log's time limits timestamps until a replica has the time of its view",
         _TIMESTAMP_CHECK,
         "if keeper.lacks_views_time:\n            if not",
@@ -147,7 +147,7 @@ MUTANTS = (
         _WENT_BACK,
     ),
     Mutant(
-        "stamp-merged-by-a-former-view",
+        "timestamp-merged-by-a-former-view",
         "A new leader relies on its time only if that is of the view whose logs it merges",
         _TIMEKEEPING,
         "if self.view == view:",

@@ -74,8 +74,8 @@ class Arrivals:
         times = np.full(len(self._flow), NEVER)
         if self._timestamps:
             rank = np.arange(len(self._timestamps))
-            stamps = (np.fromiter(self._timestamps.values(), np.int64) - start_ns) * _PS_PER_NS
-            times[np.fromiter(self._timestamps, np.int64)] = np.maximum.accumulate(stamps - rank) + rank
+            offsets = (np.fromiter(self._timestamps.values(), np.int64) - start_ns) * _PS_PER_NS
+            times[np.fromiter(self._timestamps, np.int64)] = np.maximum.accumulate(offsets - rank) + rank
         return times
 
     def _number_in(self, datagram: bytes) -> int | str:

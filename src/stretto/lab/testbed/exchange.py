@@ -77,7 +77,7 @@ class Exchange:
                     datagram, extras, _, _ = sock.recvmsg(_LARGEST, 64)
                 except BlockingIOError:
                     break
-                arrivals.take(datagram, self._stamp_ns(extras))
+                arrivals.take(datagram, self._timestamp_ns(extras))
         return sum(map(len, self._arrivals.values()))
 
     def run(self, until_ns: int, progress: Callable[[int], None] = lambda copies: None) -> None:
@@ -106,7 +106,7 @@ class Exchange:
             sum((arrivals.ignored for arrivals in self._arrivals.values()), Counter()),
         )
 
-    def _stamp_ns(self, extras: list[tuple[int, int, bytes]]) -> int:
+    def _timestamp_ns(self, extras: list[tuple[int, int, bytes]]) -> int:
         ((_, _, timestamp),) = extras
         seconds, nanoseconds = _TIMESPEC.unpack(timestamp)
         return int(seconds) * 1_000_000_000 + int(nanoseconds) - self._wall_ns

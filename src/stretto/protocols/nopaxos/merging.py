@@ -1,6 +1,6 @@
 """Merging the logs of a majority into the log with which the next view starts: a pure function.
 
-In one view, a position can have one of two entries: the request that was stamped with its number, or a no-op, if the leader replaced that
+In one view, a position can have one of two entries: the request that was sequenced with its number, or a no-op, if the leader replaced that
 request. Each result that a client has accepted is at f+1 replicas, with all entries before it, so at least one of any f+1 logs has it and
 the no-ops before it. If none of the f+1 logs has a no-op, no result after it was accepted. So a no-op in any log wins, and the merged log
 is as long as the longest. (Li et al., OSDI 2016, section 5.3.)
@@ -26,5 +26,5 @@ def merge(votes: Mapping[int, DoViewChange]) -> list[Request]:
             elif request == NO_OP:
                 merged[index] = NO_OP
             else:
-                assert merged[index] in (request, NO_OP), "two requests were stamped for one position"
+                assert merged[index] in (request, NO_OP), "two requests were sequenced for one position"
     return merged

@@ -10,7 +10,7 @@ from stretto.core.node import Message
 from stretto.replication.messages import PEER_MESSAGES, ClusterId, Position, Request, Results, View, ViewMessage
 
 NO_OP = Request(client=0, session=1 << 62, number=0, time_ns=0, entropy=0, operations=())
-"""The entry in place of a stamped request that was lost. Its session can never exist, so the request is refused at its position."""
+"""The entry in place of a sequenced request that was lost. Its session can never exist, so the request is refused at its position."""
 
 NO_SESSION = 0
 """At a replica, instead of a sequencer's incarnation: the view has no session yet."""
@@ -46,21 +46,21 @@ class NoPaxosReply(Message, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class OpenSession(Message, frozen=True, array_like=True, tag=33, gc=False):
-    """The leader of `view` to a sequencer: stamp requests for this view from now on, and for no older one."""
+    """The leader of `view` to a sequencer: sequence requests for this view from now on, and for no older one."""
 
     view: View
     cluster_id: ClusterId
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=34, gc=False):
-    """The reply: requests are stamped for `view`, by this incarnation of the sequencer."""
+    """The reply: requests are sequenced for `view`, by this incarnation of the sequencer."""
 
     view: View
     incarnation: SequencerIncarnation
 
 
-class Stamped(Message, frozen=True, array_like=True, tag=35, gc=False):
-    """The sequencer to all replicas: this request has this number, from 1, in the session. Also a replica's reply to a StampRequest."""
+class Sequenced(Message, frozen=True, array_like=True, tag=35, gc=False):
+    """The sequencer to all replicas: this request has this number, from 1, in the session. Also a replica's reply to a LeaderGapRequest."""
 
     view: View
     incarnation: SequencerIncarnation
@@ -69,7 +69,7 @@ class Stamped(Message, frozen=True, array_like=True, tag=35, gc=False):
 
 
 class SequencerAlive(Message, frozen=True, array_like=True, tag=36, gc=False):
-    """The sequencer to all replicas, when there is nothing to stamp: `number` is the last one that it has given."""
+    """The sequencer to all replicas, when there is nothing to sequence: `number` is the last one that it has given."""
 
     view: View
     incarnation: SequencerIncarnation
@@ -114,14 +114,14 @@ class SuspectSequencer(ViewMessage, frozen=True, array_like=True, tag=41, gc=Fal
     """A replica to all: I do not hear from the sequencer of `view`."""
 
 
-class StampRequest(ViewMessage, frozen=True, array_like=True, tag=42, gc=False):
-    """The leader to all: please send the requests that were stamped for these positions, if you have them."""
+class LeaderGapRequest(ViewMessage, frozen=True, array_like=True, tag=42, gc=False):
+    """The leader to all: please send the requests that were sequenced for these positions, if you have them."""
 
     first: Position
     last: Position
 
 
 MESSAGES: tuple[type[Message], ...] = (
-    Request, NoPaxosReply, OpenSession, SessionOpened, Stamped, SequencerAlive, *PEER_MESSAGES,
-    Sync, SyncReply, GapRequest, GapCommit, SuspectSequencer, StampRequest,
+    Request, NoPaxosReply, OpenSession, SessionOpened, Sequenced, SequencerAlive, *PEER_MESSAGES,
+    Sync, SyncReply, GapRequest, GapCommit, SuspectSequencer, LeaderGapRequest,
 )  # fmt: skip

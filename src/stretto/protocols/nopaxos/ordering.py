@@ -1,9 +1,9 @@
-"""Ordering: stamped requests are appended in the order of their numbers, and requests that do not come are replaced by no-ops.
+"""Ordering: sequenced requests are appended in the order of their numbers, and requests that do not come are replaced by no-ops.
 
-      sequencer ---Stamped(number)---> all                                       number k has position origin + k
+      sequencer ---Sequenced(number)---> all                                     number k has position origin + k
 
       r1 ---GapRequest---> r0 (leader) ---GapCommit(entries)---> r1              a follower lacks a request: the leader's log decides
-      r0 ---StampRequest---> all ---Stamped---> r0                               the leader lacks a request: another may have it
+      r0 ---LeaderGapRequest---> all ---Sequenced---> r0                         the leader lacks a request: another may have it
       r0 ---GapCommit(no-op)---> all                                             no replica has it: a no-op replaces it
 
 The leader's log only grows within its view, so a follower may take entries from it without a vote.
@@ -11,7 +11,7 @@ In the paper, the leader waits for acknowledgements of a no-op. Here it does not
 later positions cover the no-op, so f+1 equal replies acknowledge it.
 Source: Li et al., OSDI 2016, section 5.2.
 
-A stamped request has its position already. So a backlog waits here instead of among the pending
+A sequenced request has its position already. So a backlog waits here instead of among the pending
 requests, and none of it is dropped.
 """
 
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Any
 
 from stretto.core.node import Address
-from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, SequencerAlive, Stamped, StampRequest
+from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, LeaderGapRequest, Sequenced, SequencerAlive
 from stretto.protocols.nopaxos.session import SequencerSession
 from stretto.replication.admission import NEXT_ITERATION_NS, Admission, QueueDelay
 from stretto.replication.clocks.timestamp_check import TimestampCheck
@@ -41,11 +41,11 @@ _REORDERINGS = 20
 
 
 class Ordering(Part):
-    """The part of a replica that makes a log of the stamped requests.
+    """The part of a replica that makes a log of the sequenced requests.
 
     - `origin`: the last position of the log with which the view started; the next one belongs to number 1;
-    - `known`: the highest position for which a request was stamped, as far as we know; at or before our last position if none is missing;
-    - `out_of_order`: stamped requests after a gap, or that wait for a time slice, by position;
+    - `known`: the highest position for which a request was sequenced, as far as we know; at or before our last position if none is missing;
+    - `out_of_order`: sequenced requests after a gap, or that wait for a time slice, by position;
     - `asked`: at the leader, the last position that it has asked the others for;
     - `matched`: the position up to which our log is known to be that of our view's leader. It never goes down within the view.
 
@@ -84,10 +84,10 @@ class Ordering(Part):
         self._reordering_ns = self._loss_ns // _REORDERINGS
         self._backoff = Backoff(self._reordering_ns, _MAX_DOUBLINGS)
         self.handlers = {
-            Stamped: self.on_stamped,
+            Sequenced: self.on_sequenced,
             SequencerAlive: self.on_sequencer_alive,
             GapRequest: self.on_gap_request,
-            StampRequest: self.on_stamp_request,
+            LeaderGapRequest: self.on_leader_gap_request,
             GapCommit: self.on_gap_commit,
         }
         self.timers = {"gap": self.on_gap_timer}
@@ -115,7 +115,7 @@ class Ordering(Part):
 
     # Messages from the sequencer
 
-    def on_stamped(self, source: Address, message: Stamped) -> None:
+    def on_sequenced(self, source: Address, message: Sequenced) -> None:
         """Append a request at the position of its number, or keep it until all requests before it have come."""
         group = self.group
         if message.incarnation != self.session.incarnation:
@@ -150,7 +150,7 @@ class Ordering(Part):
         return self.notice(self.origin + message.number)
 
     def notice(self, position: int) -> None:
-        """A request was stamped for this position. If it does not come soon, ask for it.
+        """A request was sequenced for this position. If it does not come soon, ask for it.
 
         A replica whose view has no session yet ignores this.
         """
@@ -222,7 +222,7 @@ class Ordering(Part):
             self._fill_with_no_ops(first)
         else:
             self.asked = last
-            group.send_to_peers(StampRequest(group.incarnations, group.view, first, last))
+            group.send_to_peers(LeaderGapRequest(group.incarnations, group.view, first, last))
             self._wait(self._loss_ns)
 
     def _gap(self) -> tuple[int, int]:
@@ -237,7 +237,7 @@ class Ordering(Part):
         self.port.send(group.leader, GapRequest(group.incarnations, group.view, first, last))
 
     def _fill_with_no_ops(self, first: int) -> None:
-        """As the leader, replace the stamped requests that no replica has sent by no-ops, and broadcast them."""
+        """As the leader, replace the sequenced requests that no replica has sent by no-ops, and broadcast them."""
         group = self.group
         log = self.state.log
         while log.last < self.asked:
@@ -248,16 +248,16 @@ class Ordering(Part):
         group.send_to_peers(GapCommit(group.incarnations, group.view, first, tuple(log.entries(first))))
         self.go_on()
 
-    def on_stamp_request(self, source: Address, message: StampRequest) -> None:
-        """Send the leader the stamped requests that it lacks."""
+    def on_leader_gap_request(self, source: Address, message: LeaderGapRequest) -> None:
+        """Send the leader the sequenced requests that it lacks."""
         if not self.session.is_open:
             return self.group.ignore("before the leader has announced a session")
         log = self.state.log
         for position in range(max(message.first, self.origin + 1, log.start + 1), min(message.last, message.first + _MAX_AT_ONCE) + 1):
             request = log.entry_at(position) if position <= log.last else self.out_of_order.get(position)
             if request is not None:
-                stamped = Stamped(self.group.view, self.session.incarnation, position - self.origin, request)
-                self.port.send(source, stamped)
+                sequenced = Sequenced(self.group.view, self.session.incarnation, position - self.origin, request)
+                self.port.send(source, sequenced)
         return None
 
     def on_gap_request(self, source: Address, message: GapRequest) -> None:

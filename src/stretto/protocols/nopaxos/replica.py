@@ -4,12 +4,12 @@ Normal case: two message delays and a sequencer; every replica executes at once,
 sequencer's numbers.
 
     client       sequencer          r0 (leader)     r1              r2
-      |--Request---->|---Stamped--------->|-------------->|-------------->|   (one multicast)  append, execute
+      |--Request---->|---Sequenced------->|-------------->|-------------->|   (one multicast)  append, execute
       |<-----------------------------------<--------------|<--------------|   NoPaxosReply(view, position, hash, results)
       done, with f+1 equal replies, including the leader's
 
 `SequencerSession` finds a sequencer for the view and watches it. `Ordering` makes a log of the
-stamped requests and decides about lost ones. `Synchronisation` commits. When the leader or the
+sequenced requests and decides about lost ones. `Synchronisation` commits. When the leader or the
 sequencer is silent, the next view starts with the merged logs (`merging.merge`).
 
 Why f+1 replies are enough: within a view, the leader's log only grows, and a follower changes its
@@ -33,11 +33,11 @@ from stretto.protocols.nopaxos.messages import (
     NO_OP,
     GapCommit,
     GapRequest,
+    LeaderGapRequest,
     NoPaxosReply,
+    Sequenced,
     SequencerAlive,
     SessionOpened,
-    Stamped,
-    StampRequest,
     SuspectSequencer,
     Sync,
     SyncReply,
@@ -56,38 +56,38 @@ class NoPaxosReplica(PeerReplica):
     """One replica. Its own parts are `session`, `ordering` and `sync`."""
 
     rules: ClassVar[Rules] = {
-        Stamped: in_view((Sender.SEQUENCER, Sender.REPLICA), higher=Action.IGNORE),
+        Sequenced: in_view((Sender.SEQUENCER, Sender.REPLICA), higher=Action.IGNORE),
         SequencerAlive: in_view((Sender.SEQUENCER,), higher=Action.IGNORE),
         SessionOpened: in_view((Sender.SEQUENCER,), NORMAL, to_leader=True, higher=Action.IGNORE),
         Sync: in_view(FROM_LEADER),
         SyncReply: in_view(to_leader=True),
         Commit: in_view(FROM_LEADER, NORMAL),
         GapRequest: in_view(to_leader=True),
-        StampRequest: in_view(FROM_LEADER),
+        LeaderGapRequest: in_view(FROM_LEADER),
         GapCommit: in_view(FROM_LEADER, NORMAL),
         SuspectSequencer: in_view(),
         **PEER_RULES,
     }
     repeats = True
-    waking_messages = (*PeerReplica.waking_messages, Stamped, SuspectSequencer)
+    waking_messages = (*PeerReplica.waking_messages, Sequenced, SuspectSequencer)
 
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)
         views = self.view_change
         self.session = self.add(SequencerSession(self.shared, self._on_session_opened))
-        self.ordering = self.add(Ordering(self.shared, views, self.session, self.stamps, self.admission, self.place, self.answer_range))
+        self.ordering = self.add(Ordering(self.shared, views, self.session, self.timestamps, self.admission, self.place, self.answer_range))
         self.sync = self.add(Synchronisation(self.shared, self.transfer, self.detector, views, self.outcomes, self.session, self.ordering))
         self.begin(start)
 
     def _on_session_opened(self) -> None:
-        """Notify the followers, then the clients: earlier views' stamps are void, and the sequencer may have changed."""
+        """Notify the followers, then the clients: earlier views' numbers are void, and the sequencer may have changed."""
         self.sync.begin_round()
         announce(self.shared, NoPaxosReply(self.group.view, self.session.sequencer, 0, b"", ANNOUNCEMENT, 0, 0, None, False))
 
     # Normal case
 
     def place(self, request: Request) -> None:
-        """Append the next stamped request to the log, and reply."""
+        """Append the next sequenced request to the log, and reply."""
         state = self.state
         try:
             results = state.append(request)
@@ -129,7 +129,7 @@ class NoPaxosReplica(PeerReplica):
         return self.port.send(request.client, reply)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Not called: clients send to the sequencer, and a request that was stamped again is placed again."""
+        """Not called: clients send to the sequencer, and a request that was sequenced again is placed again."""
 
     def hasten(self) -> None:
         """See `Replica`: begin a round."""

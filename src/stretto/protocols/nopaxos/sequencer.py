@@ -1,7 +1,7 @@
 """The sequencer: it numbers requests, and keeps no other state.
 
-It stamps requests only after the leader of a view has opened a session, and never for a lower view than that. A sequencer that is started
-again has another incarnation, so its numbers are those of another session: no number is given twice.
+It sequences requests only after the leader of a view has opened a session, and never for a lower view than that. A sequencer that is
+started again has another incarnation, so its numbers are those of another session: no number is given twice.
 
 Source: Li et al., OSDI 2016, section 4. In the paper, the sequencer is a switch.
 """
@@ -12,7 +12,7 @@ from typing import Any
 
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
-from stretto.protocols.nopaxos.messages import OpenSession, SequencerAlive, SessionOpened, Stamped
+from stretto.protocols.nopaxos.messages import OpenSession, Sequenced, SequencerAlive, SessionOpened
 from stretto.replication.messages import GetTime, Quiesce, Request, TimeReply
 from stretto.replication.views.quiescence import QUIESCENT_TIMEOUT_NS
 
@@ -42,9 +42,9 @@ class Sequencer:
         self.number = self._announced = 0
 
     def on_message(self, source: Address, message: Message) -> None:
-        """Stamp a request, open a session, quiesce, or report the time."""
+        """Sequence a request, open a session, quiesce, or report the time."""
         if type(message) is Request:
-            self._stamp(source, message)
+            self._sequence(source, message)
         elif type(message) is GetTime:  # `stretto check` uses this to measure the round trip
             self.port.send(source, TimeReply(message.sent_ns, self.port.wall_ns or 0))
         elif type(message) is OpenSession:
@@ -59,13 +59,13 @@ class Sequencer:
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))
             self.port.set_timer("alive", QUIESCENT_TIMEOUT_NS)
 
-    def _stamp(self, source: Address, request: Request) -> None:
+    def _sequence(self, source: Address, request: Request) -> None:
         if self.view < 0:
             return self._ignore("request before a session")
         if source != request.client:
             return self._ignore("request that names another client")
         self.number += 1
-        return self.port.multicast(Stamped(self.view, self.incarnation, self.number, request))
+        return self.port.multicast(Sequenced(self.view, self.incarnation, self.number, request))
 
     def _open(self, source: Address, view: int, cluster_id: bytes) -> None:
         """Open the session of a higher view. If it is open already, reply again, and end quiescence.
@@ -90,7 +90,7 @@ class Sequencer:
         return self.port.send(source, SessionOpened(view, self.incarnation))
 
     def on_timer(self, name: str) -> None:
-        """Send a heartbeat, if no stamp was sent since the last time. By its number, replicas notice the loss of the last stamp too."""
+        """Send a heartbeat, if nothing was sequenced since the last time. By its number, replicas notice the loss of the last one too."""
         self.port.set_timer("alive", self._interval_ns)
         if self.number == self._announced:
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))
@@ -109,6 +109,6 @@ class Sequencer:
         return {"status": status, "view": self.view, "stamped": self.number, "ignored_messages": dict(self.ignored)}
 
     def check_invariants(self) -> None:
-        """Nothing is stamped without a session."""
+        """Nothing is sequenced without a session."""
         assert self.number == 0 or self.view >= 0
         assert self._announced <= self.number

@@ -19,7 +19,7 @@ when it takes the time over, and everybody counts only the times with the *origi
 that it hears of. An origin lasts only while one leader keeps the time, and is sure of it.
 
 A replica gives its time to clients only while f others have it too, so the next leader hears of
-every time that has stamped a call. It also checks timestamps against such a *shared* time. The
+every time that has timestamped a call. It also checks timestamps against such a *shared* time. The
 members change only when enough of those that stay have the time fresh.
 
 If a new cluster's clocks are before 14 September 2020, its time can jump when they are corrected.
