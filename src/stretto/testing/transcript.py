@@ -22,7 +22,7 @@ from stretto.core.trace import Called, Delivered, Dropped, FaultBegun, Reported,
 from stretto.testing.stage import Stage
 from stretto.testing.watching import Started, shown
 
-HIDDEN = ("time_ns", "entropy", "incarnations", "oldest_use", "has_slow_follower")
+HIDDEN = ("time_ns", "entropy", "incarnations", "oldest_use", "keeps_slow_path")
 """The fields that a transcript leaves out by default."""
 
 _LARGE = 1 << 32

@@ -50,13 +50,13 @@ def test_the_latest_view_says_whether_requests_go_to_the_leader_alone(announceme
 
 
 @pytest.mark.parametrize(
-    ("has_slow_follower", "size", "destinations"),
+    ("keeps_slow_path", "size", "destinations"),
     [(True, 1, [1, 2, 0]), (False, 1, [0, 1, 2]), (True, 9_000, [1]), (False, 9_000, [0, 1, 2])],
 )
-def test_after_a_pause_a_client_multicasts_unless_a_follower_is_slow(has_slow_follower, size, destinations):
+def test_after_a_pause_a_client_multicasts_unless_a_follower_is_slow(keeps_slow_path, size, destinations):
     """Copies begin with the leader, and a large request has none. Being unordered, they could bring back a slow path that has ended."""
     caller = with_session("adaptive")
-    caller.hear(1, AdaptiveReply(1, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True, has_slow_follower=has_slow_follower))
+    caller.hear(1, AdaptiveReply(1, 1, b"", 1, 1, (b"",), SPECULATIVE, leader_only=True, keeps_slow_path=keeps_slow_path))
     caller.port.advance(100_000_000)
     caller.take_sent()
     request = caller.call(bytes(size))
