@@ -63,9 +63,9 @@ class AsyncNativeConnection(AsyncConnection):
             outstanding.add(future)
             if len(outstanding) == 1:
                 self._unsent = 0
-                client.call_now(operation, partial(_settle, future), timeout_ns, reads, future.cancelled)
+                client.call_now(operation, partial(_resolve, future), timeout_ns, reads, future.cancelled)
             else:
-                client.call(operation, partial(_settle, future), timeout_ns, 0, reads, future.cancelled)
+                client.call(operation, partial(_resolve, future), timeout_ns, 0, reads, future.cancelled)
                 self._unsent += 1
                 if self._unsent >= _MIN_EARLY_CALLS and 2 * self._unsent >= len(outstanding) and client.may_flush:
                     self._unsent = 0
@@ -177,7 +177,7 @@ class AsyncNativeConnection(AsyncConnection):
         """End the outstanding calls, and refuse new ones."""
         self._why_closed = reason
         for future in list(self._outstanding):
-            _settle(future, aborted_error(reason))
+            _resolve(future, aborted_error(reason))
 
 
 def inherited_loop_error() -> ClusterClosed:
@@ -185,7 +185,7 @@ def inherited_loop_error() -> ClusterClosed:
     return ClusterClosed("this event loop belongs to the parent process; run a new one in the child, as asyncio.run does")
 
 
-def _settle(future: asyncio.Future[bytes], outcome: bytes | StrettoError) -> None:
+def _resolve(future: asyncio.Future[bytes], outcome: bytes | StrettoError) -> None:
     if future.done():  # its caller was cancelled
         return
     if isinstance(outcome, bytes):

@@ -71,7 +71,7 @@ class Observers:
                 continue
             wait_s = min(self._failover_s, deadline_s - self._loop.time())
             ended: asyncio.Future[StaleReply | ClusterUnavailable] = self._loop.create_future()
-            reader.read(operation, round(max_age_s * 1e9), round(wait_s * 1e9), partial(_settle, ended))
+            reader.read(operation, round(max_age_s * 1e9), round(wait_s * 1e9), partial(_resolve, ended))
             reply = await ended
             if isinstance(reply, StaleReply):
                 if self._is_of_known_cluster(reply):
@@ -96,7 +96,7 @@ class Observers:
         self._checks.add(ended)
         ended.add_done_callback(self._checks.discard)
         self._before_call()
-        self._client.call(b"", partial(_settle, ended), max(1, round((deadline_s - self._loop.time()) * 1e9)), reads=True)
+        self._client.call(b"", partial(_resolve, ended), max(1, round((deadline_s - self._loop.time()) * 1e9)), reads=True)
         if isinstance(outcome := await ended, StrettoError):
             self._check_open()
             raise outcome
@@ -143,7 +143,7 @@ class Observers:
         self._is_closed = True
         self._leave()
         for ended in self._checks:
-            _settle(ended, ClusterUnavailable("the cluster was closed"))
+            _resolve(ended, ClusterUnavailable("the cluster was closed"))
 
 
 async def _in_thread(work: Callable[[], R]) -> R:
@@ -160,6 +160,6 @@ async def _in_thread(work: Callable[[], R]) -> R:
     return result.result()
 
 
-def _settle(ended: asyncio.Future[R], reply: R) -> None:
+def _resolve(ended: asyncio.Future[R], reply: R) -> None:
     if not ended.done():  # else the caller was cancelled
         ended.set_result(reply)

@@ -416,7 +416,7 @@ class Coordinator:
             yield from with_cluster_tags(cluster_tags, self._finish(decision.transaction, decision.groups, decides))
 
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
-        """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
+        """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or decide the transaction."""
         if isinstance(obstacle, OutcomeUnknown):
             yield from self._refresh_map(group)
             raise unavailable(group, obstacle) from obstacle

@@ -51,7 +51,7 @@ class MendedRange(msgspec.Struct, frozen=True):
     """The keys from `start` on and before `stop` (None: all that follow), which `group` has now.
 
     `as_of` says what their values are: "now", unchanged; "backup", those of the group's backup; "move", those with which they left this
-    group; "empty", no group had them. What an interrupted repair has settled already counts as unchanged.
+    group; "empty", no group had them. What an interrupted repair has decided already counts as unchanged.
     """
 
     start: str

@@ -19,9 +19,9 @@ from stretto.cli.main import run
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli import sweep
 from stretto.lab.mutants import sweeping
+from stretto.lab.mutants.equivalent import Equivalent, equivalent
 from stretto.lab.mutants.generated import changes, changes_in, codes
 from stretto.lab.mutants.probes import Probes, with_probes
-from stretto.lab.mutants.settled import Settled, settled
 
 SOURCE = '''
 class Counter:
@@ -119,11 +119,13 @@ def test_a_probe_does_not_use_an_iterator_up():
     assert module["keep"](SimpleNamespace(last=0), iter([3, 5])) == 5
 
 
-def test_a_sweep_reports_stale_settled_entries_without_failing(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_sweep_reports_stale_equivalent_entries_without_failing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     made = [*changes_in("stretto.replication.counter", SOURCE), *changes_in("stretto.protocols.counter", SOURCE)]
     stale = ("stretto.replication.counter", "Counter.removed", "a < b", "a <= b", 0)
     monkeypatch.setattr(sweep, "changes", lambda: made)
-    monkeypatch.setattr(sweep, "settled", lambda tests: [Settled(key, "Harmless.") for key in (made[0].key, made[-1].key, stale)])
+    monkeypatch.setattr(sweep, "equivalent", lambda tests: [Equivalent(key, "Harmless.") for key in (made[0].key, made[-1].key, stale)])
     monkeypatch.setattr(sweep, "_try_all", lambda *_: False)
     assert run(["mutants", "--sweep", "--package", "replication", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["stale"] == [list(stale)]
@@ -131,15 +133,15 @@ def test_a_sweep_reports_stale_settled_entries_without_failing(monkeypatch: pyte
     assert "Counter.removed: stale entry" in capsys.readouterr().out
 
 
-def test_a_settled_entry_needs_a_reason(tmp_path: Path) -> None:
-    file = tmp_path / "lab" / "mutants" / "settled" / "replication.counter.txt"
+def test_a_equivalent_entry_needs_a_reason(tmp_path: Path) -> None:
+    file = tmp_path / "lab" / "mutants" / "equivalent" / "replication.counter.txt"
     file.parent.mkdir(parents=True)
     change = "Counter.add #2\n- a < b\n+ a <= b\n"
     file.write_text(change + "They differ.\n")
-    assert list(settled(tmp_path)) == [Settled(("stretto.replication.counter", "Counter.add", "a < b", "a <= b", 1), "They differ.")]
+    assert list(equivalent(tmp_path)) == [Equivalent(("stretto.replication.counter", "Counter.add", "a < b", "a <= b", 1), "They differ.")]
     file.write_text(change)
     with pytest.raises(ConfigurationError, match="its reason"):
-        list(settled(tmp_path))
+        list(equivalent(tmp_path))
 
 
 ENTIRE_TEST = """
@@ -188,7 +190,7 @@ def test_a_sweep(tmp_path: Path, start_python: Callable[..., subprocess.Popen[st
     assert process.returncode == 1, errors
     report = json.loads(out)
     assert report["left"] == 0
-    assert report["made"] == report["killed"] + report["settled"] + len(report["survivors"])
+    assert report["made"] == report["killed"] + report["equivalent"] + len(report["survivors"])
     verdicts = [json.loads(line) for line in record.read_text().splitlines()]
     assert verdicts.pop(0)["test"] == "tests/replication/test_it.py::test_the_second_highest"
     assert {(verdict["function"], verdict["killed"]) for verdict in verdicts if verdict["reached_by"]} == {

@@ -43,7 +43,7 @@ def test_every_simulated_degradation_is_implemented() -> None:
 def test_every_call_completes_under_degradation(name: str) -> None:
     result, records = run(name, durability="disk")
     assert result.violation is None
-    assert result.settled_ms is not None
+    assert result.drained_ms is not None
     assert [record.fault for record in records if isinstance(record, FaultBegun)] == [name]
 
 

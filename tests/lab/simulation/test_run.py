@@ -176,7 +176,7 @@ def test_an_honest_run_gives_all_its_figures() -> None:
     assert result.latency_us is not None
     assert 40 <= result.latency_us.p50 <= result.latency_us.p99 <= result.latency_us.max <= 2 * 2 * 30
     assert result.throughput_ops_s == pytest.approx(60 / result.virtual_seconds, rel=1e-3)
-    assert result.settled_ms is not None
+    assert result.drained_ms is not None
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ def disk_with(seed: int, *files: str) -> Disk:
     disk = Disk("disk", TIMES, Random(seed))
     for name in files:
         disk.replace(name, [OLD])
-    disk.settle()
+    disk.complete_operations()
     return disk
 
 
@@ -41,7 +41,7 @@ def test_synced_data_survives_a_crash() -> None:
         disk.append("a", NEW)
         disk.sync("a")
         disk.replace("b", [NEW])
-        disk.settle()
+        disk.complete_operations()
         disk.crash()
         assert (disk.read("a"), disk.read("b")) == (OLD + NEW, NEW)
 
@@ -51,7 +51,7 @@ def test_any_part_of_unsynced_data_may_survive() -> None:
     for seed in range(200):
         disk = disk_with(seed, "a")
         disk.append("a", NEW)
-        disk.settle()
+        disk.complete_operations()
         disk.crash()
         content = disk.read("a")
         assert content.startswith(OLD)
@@ -78,13 +78,13 @@ def test_a_removed_file_may_exist_again_until_the_directory_was_synced() -> None
     for seed in range(50):
         disk = disk_with(seed, "a", "b")
         disk.remove("a")
-        disk.settle()
+        disk.complete_operations()
         disk.crash()
         back["a" in disk.names()] += 1
         disk = disk_with(seed, "a", "b")
         disk.remove("a")
         disk.replace("b", [OLD])
-        disk.settle()
+        disk.complete_operations()
         disk.crash()
         assert disk.names() == ["b"]
     assert min(back[True], back[False]) > 10

@@ -17,7 +17,7 @@ def test_timers_fire_and_the_run_repeats_exactly():
     result, again = run_spec(WITHOUT_FAULTS), run_spec(WITHOUT_FAULTS)
     assert result.violation is None
     assert result.timers_fired > 30
-    assert (again.timers_fired, again.settled_ms, again.committed) == (result.timers_fired, result.settled_ms, result.committed)
+    assert (again.timers_fired, again.drained_ms, again.committed) == (result.timers_fired, result.drained_ms, result.committed)
 
 
 def only_call_the_method(self, service, key, due_ns, delay_s):

@@ -352,7 +352,7 @@ def test_a_service_that_cannot_be_interrupted_ends_its_operation() -> None:
 def test_outcomes_of_recent_skips_are_kept() -> None:
     replica = Cluster("adaptive").replicas[0]
     for number in range(1, 30):
-        replica.skipping._settle(7, number)
+        replica.skipping._conclude(7, number)
     assert list(replica.metrics()["skipped"]) == [f"7:{number}" for number in range(14, 30)]
 
 

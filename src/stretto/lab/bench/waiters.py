@@ -24,7 +24,7 @@ Together = combine(Locks, Queues, Records)
 _JOBS = 30
 _JOB_INTERVAL_S = 0.1
 _HOLD_S = 0.01
-_SETTLE_S = 1.5
+_WARM_UP_S = 1.5
 """The time that callers get to begin waiting."""
 _TIMEOUT_MS = 30_000
 
@@ -71,7 +71,7 @@ async def _operations_per_job(config: ClusterConfig, workers: int, clients: int)
             finished.release()
 
     async with _connected(config, clients) as clusters, _running(work(clusters[index % clients]) for index in range(workers)):
-        await asyncio.sleep(_SETTLE_S)
+        await asyncio.sleep(_WARM_UP_S)
         before = await _operations(config)
         for _ in range(_JOBS):
             await clusters[0].call(Queues.put_job, queue, b"")
@@ -91,7 +91,7 @@ async def _operations_per_acquisition(config: ClusterConfig, waiters: int, clien
         async with hold_async(clusters[0], name):
             before = await _operations(config)
             acquisitions = await stack.enter_async_context(_running(hold_once(clusters[index % clients]) for index in range(waiters)))
-            await asyncio.sleep(_SETTLE_S)
+            await asyncio.sleep(_WARM_UP_S)
         await asyncio.wait(acquisitions)
         return (await _operations(config) - before) / waiters
 
@@ -106,7 +106,7 @@ async def _open_files(config: ClusterConfig, watches: int) -> int:
     async with _connected(config, 1) as (cluster,):
         before = len(os.listdir("/proc/self/fd"))
         async with _running(await_record(cluster, name) for name in names) as watching:
-            await asyncio.sleep(_SETTLE_S)
+            await asyncio.sleep(_WARM_UP_S)
             files = len(os.listdir("/proc/self/fd")) - before
             for name in names:  # shows that all of them were watching
                 await cluster.call(Records.write_record, name, b"")

@@ -81,7 +81,7 @@ def command(
     what was found until then.
 
     With --sweep, mutants are generated, one for each way to change a line by a few fixed rules, and tried against the scenarios and unit
-    tests in which the change makes a difference. Exit status 1 if one survives that is not settled.
+    tests in which the change makes a difference. Exit status 1 if one survives that is not equivalent.
     """
     if sweep:
         return run_sweep(packages, seconds, seed, jobs, tests, record, as_json)

@@ -340,7 +340,7 @@ class World:
             current[index : index + 1] = [step.after]
             sent.extend(step.sent)
 
-        def settle() -> None:
+        def deliver_all() -> None:
             while sent:
                 message = sent.popleft()
                 index = self.index_of(nodes.messages[message].destination)
@@ -364,19 +364,19 @@ class World:
 
         if bounds.starting:
             return with_operators(Past())
-        settle()
+        deliver_all()
         for index in range(bounds.members, len(current)):
             take(index, nodes.step(current[index], CALL))
-            settle()
+            deliver_all()
         for _ in range(_WARM_UP_ROUNDS):
             facts = [nodes.states[state].facts for state in current[: bounds.replicas]]
-            if _settled(facts) and all(nodes.states[state].busy is None for state in current):
+            if _have_converged(facts) and all(nodes.states[state].busy is None for state in current):
                 break
             for index in range(bounds.replicas):
                 for event in nodes.states[current[index]].own:
                     if event[0] == TIMER and event in nodes.states[current[index]].own:
                         take(index, nodes.step(current[index], event))
-                        settle()
+                        deliver_all()
         else:
             raise StrettoError(f"{definition.name}: the replicas did not commit the clients' first operations, though nothing went wrong")
         past = Past()
@@ -386,7 +386,7 @@ class World:
         return with_operators(past)
 
 
-def _settled(replicas: list[Facts | None]) -> bool:
+def _have_converged(replicas: list[Facts | None]) -> bool:
     known = [facts for facts in replicas if facts is not None]
     return len({facts.hashes[-1] for facts in known}) == 1 and all(
         facts.serving and facts.committed_operations == len(facts.operations) for facts in known

@@ -128,7 +128,7 @@ class Disk:
         spent, self._spent_ns = self._spent_ns, 0
         return spent
 
-    def settle(self) -> None:
+    def complete_operations(self) -> None:
         """The operations in progress are complete."""
         self._undos.clear()
 
@@ -161,7 +161,7 @@ class Disk:
 
     def keep_all(self) -> None:
         """Make durable everything that was written: only the process crashes, not the machine."""
-        self.settle()
+        self.complete_operations()
         self._removed.clear()
         for file in self._files.values():
             file.durable = len(file.content)

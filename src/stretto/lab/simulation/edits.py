@@ -182,7 +182,7 @@ class Edits:
 
     # The end of a run
 
-    def unsettled(self, lifecycle: Lifecycle) -> str:
+    def unfinished(self, lifecycle: Lifecycle) -> str:
         """What the replicas have yet to do about their data; empty if nothing. They must have committed the same log."""
         if self._awaiting_operator:
             return f"replicas {sorted(self._awaiting_operator)} keep stopping"

@@ -33,7 +33,7 @@ class SimulationResult(msgspec.Struct, frozen=True):
     """The result of a run. Times are virtual. Throughput and latency are of the time until the faults were healed.
 
     - `operations`: calls that had a result by then; `failures`: calls that failed, by the name of the error;
-    - `settled_ms`: how long it took until everything was complete after that; None if it did not complete;
+    - `drained_ms`: how long it took until everything was complete after that; None if it did not complete;
     - `messages_delivered`, `datagrams_delivered`: over all nodes and the whole run;
     - `view_changes`, `reconciliations`: the highest count of any replica; `rolled_back_operations`: the sum over all replicas;
     - `crashed`: the replicas that are down at the end; `restarts`: how often replicas restarted; `recoveries`: how many of these restarts
@@ -50,7 +50,7 @@ class SimulationResult(msgspec.Struct, frozen=True):
     virtual_seconds: float
     throughput_ops_s: float
     latency_us: Percentiles | None
-    settled_ms: float | None
+    drained_ms: float | None
     messages_delivered: int
     datagrams_delivered: int
     view_changes: int

@@ -37,7 +37,7 @@ from stretto.multicast.verification import walk
 
 PORT = 8384
 PERIOD_S = 20
-_SETTLING_S = 0.3
+_WARM_UP_S = 0.3
 _PS_PER_NS = 1_000
 _BITS = 8
 _UNSEEN_BYTES = 24
@@ -105,7 +105,7 @@ def background(fabric: Fabric, chosen: Sequence[Target], traffic: Background) ->
             opened.enter_context(open_socket(plan, target.destination)).bind((plan.address(target.destination), PORT))
         sending = opened.enter_context(sender(_sends(fabric, chosen, traffic, sockets), PERIOD_S * 10**9))
         sending.start(time.monotonic_ns())
-        time.sleep(_SETTLING_S)
+        time.sleep(_WARM_UP_S)
         yield
 
 

@@ -145,9 +145,9 @@ def _interruption(
     span: _Span, element: str, group: Group, messages: Messages, exchanged: Exchanged, start_ns: int, changes: Sequence[Change]
 ) -> Interruption:
     mine = [change for change in changes if change.flows and span.began_ns <= change.noticed_ns < span.end_ns]
-    settled_ns = mine[-1].confirmed_ns if mine else span.began_ns
-    begin, settled, end = ((moment - start_ns) * PS_PER_NS for moment in (span.began_ns, settled_ns, span.end_ns))
-    before, during, after = np.searchsorted(exchanged.sent_ps, (begin, settled, end)).tolist()
+    confirmed_ns = mine[-1].confirmed_ns if mine else span.began_ns
+    begin, confirmed, end = ((moment - start_ns) * PS_PER_NS for moment in (span.began_ns, confirmed_ns, span.end_ns))
+    before, during, after = np.searchsorted(exchanged.sent_ps, (begin, confirmed, end)).tolist()
     receivers = [exchanged.at[member] for member in group.members]
 
     def since(moment_ns: int) -> float:
@@ -159,7 +159,7 @@ def _interruption(
         since(span.done_ns),
         since(mine[0].noticed_ns) if mine else None,
         since(mine[-1].computed_ns) if mine else None,
-        since(settled_ns) if mine else None,
+        since(confirmed_ns) if mine else None,
         next((roots[1] for change in reversed(mine) for roots in change.moved.values()), ()),
         tuple(
             Receiver(member, _gap_ms(at, messages, begin, end), int((at[before:after] == NEVER).sum()))

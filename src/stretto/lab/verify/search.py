@@ -285,7 +285,7 @@ class KeySearch:
     def run(self) -> Progress:
         """Search depth-first."""
         returns = self._table.returns
-        best = self._settled(0, (0, 0, 0, self._initial), None)
+        best = self._after_queries(0, (0, 0, 0, self._initial), None)
         seen: list[dict[tuple[int, Any], list[tuple[int, int]]]] = [{} for _ in returns]
         stack: list[Iterator[Configuration]] = [iter([best])]
         while stack:
@@ -307,9 +307,9 @@ class KeySearch:
         rank, position, path = configuration
         endless = self._table.endless[: self._table.endless_at[rank]]
         for after, taken in self._moves.others(position, self._table.under_way[rank], endless, self._table.returns[rank]):
-            yield self._settled(rank, after, extended(path, taken))
+            yield self._after_queries(rank, after, extended(path, taken))
 
-    def _settled(self, rank: int, position: Position, path: Path) -> Configuration:
+    def _after_queries(self, rank: int, position: Position, path: Path) -> Configuration:
         """The configuration after all queries that give their results now, and after passing every return that can be passed."""
         table = self._table
         while rank < len(table.returns):

@@ -1,6 +1,6 @@
 """Generated mutants that no test can find, or need find: each with the reason why it cannot matter.
 
-`tests/lab/mutants/settled` has a text file for each mutated module. A paragraph of it is about one function:
+`tests/lab/mutants/equivalent` has a text file for each mutated module. A paragraph of it is about one function:
 
     SessionClient._end_late_calls #2
     - key < 0
@@ -21,21 +21,21 @@ from stretto.core.errors import ConfigurationError
 from stretto.lab.mutants.generated import Key
 
 
-class Settled(NamedTuple):
+class Equivalent(NamedTuple):
     """A survivor that cannot matter. `key`: as `Change.key`; `why`: one or more sentences."""
 
     key: Key
     why: str
 
 
-def settled(tests: Path) -> Iterator[Settled]:
+def equivalent(tests: Path) -> Iterator[Equivalent]:
     """The entries kept with the test suite in `tests`. Raises ConfigurationError if one is malformed."""
-    for file in sorted((tests / "lab" / "mutants" / "settled").glob("*.txt")):
+    for file in sorted((tests / "lab" / "mutants" / "equivalent").glob("*.txt")):
         for paragraph in file.read_text(encoding="utf-8").strip().split("\n\n"):
             yield from _in_paragraph(file, paragraph)
 
 
-def _in_paragraph(file: Path, paragraph: str) -> Iterator[Settled]:
+def _in_paragraph(file: Path, paragraph: str) -> Iterator[Equivalent]:
     heading, *lines = paragraph.split("\n")
     function, _, number = heading.partition(" #")
     changes: list[tuple[list[str], list[str]]] = []
@@ -49,4 +49,4 @@ def _in_paragraph(file: Path, paragraph: str) -> Iterator[Settled]:
     if not changes or not lines:
         raise ConfigurationError(f"{function}: a change and its reason are needed", file=file)
     for old, new in changes:
-        yield Settled((f"stretto.{file.stem}", function, "\n".join(old), "\n".join(new), int(number or 1) - 1), " ".join(lines))
+        yield Equivalent((f"stretto.{file.stem}", function, "\n".join(old), "\n".join(new), int(number or 1) - 1), " ".join(lines))
