@@ -137,8 +137,8 @@ def frame_at(file: Content, seed: int, offset: int) -> Frame | None:
     header = file[offset:start]
     if len(header) < FRAME_BYTES:
         return None
-    _, length, payload_checksum, _ = _FRAME.unpack(header)
-    if header != _frame_header(seed, offset, length, payload_checksum):
+    magic, length, payload_checksum, checksum = _FRAME.unpack(header)
+    if magic != FRAME_MAGIC or checksum != crc32(offset.to_bytes(8, "big") + header[:-4], seed):
         return None
     payload = file[start : start + length]
     return Frame(offset, payload) if len(payload) == length and crc32(payload) == payload_checksum else None
@@ -154,7 +154,7 @@ def frames_of(file: Content, seed: int, offset: int = HEADER_BYTES) -> Iterator[
         if frame is None:
             return
         yield frame
-        offset = frame.end
+        offset = frame.offset + FRAME_BYTES + len(frame.payload)  # as `end`, whose call costs noticeable time
 
 
 def good_frame_after(file: Content, seed: int, offset: int) -> int | None:
