@@ -146,6 +146,23 @@ def test_a_full_disk_takes_the_history_before_the_ballast(tmp_path):
         assert (tmp_path / "ballast").stat().st_size < size
 
 
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_a_write_that_needs_space_waits_for_only_a_part_of_a_large_snapshot(tmp_path, is_linked):
+    with disk_in(tmp_path) as disk:
+        supersede(disk, 1, 2)
+        [large] = snapshots_in(tmp_path)[0].glob("*.seg")
+        os.truncate(large, 100 << 20)
+        if is_linked:  # as in before-edit/
+            os.link(large, tmp_path / "link")
+        disk.ballast.release_space(1, spare=False)
+        if is_linked:
+            assert (tmp_path / "link").stat().st_size == 100 << 20
+        else:
+            assert (90 << 20 < large.stat().st_size < 100 << 20, disk.history.needs_trimming) == (True, True)
+        disk.history.trim()
+        assert kept(tmp_path) == [[2]]
+
+
 def test_a_file_system_without_fallocate_or_links_keeps_a_history(tmp_path, monkeypatch):
     monkeypatch.setattr(ballast, "allocate", lambda *_: False)
     monkeypatch.delattr(os, "link")

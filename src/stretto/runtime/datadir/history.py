@@ -46,6 +46,8 @@ _MAX_CALLERS = 16_384
 _LAST_COPY = ".last-copy"
 _NAME = re.compile(rf"(\d{{10}})-(\d{{8}}T\d{{6}}Z)-(\d{{8}}T\d{{6}}Z)(?:{re.escape(_LAST_COPY)})?")
 _DAY_S = 86_400
+_STEP_BYTES = 4 << 20
+"""The space that `drop_oldest` frees of a large file."""
 _DEFAULT_MAX_BYTES, _DEFAULT_SHARE = 4 << 30, 10
 """By default the history takes the size of the disk divided by the share, up to these bytes."""
 
@@ -214,19 +216,24 @@ class History:
 
     def trim(self) -> None:
         """Delete the snapshots that exceed a limit."""
-        with self._changing:
-            while (snapshot := self._excess()) is not None:
-                self._drop([snapshot])
+        while (snapshot := self._excess()) is not None:
+            self._drop([snapshot])
 
     def drop_oldest(self) -> bool:
-        """Delete the oldest snapshot, to free space. Returns whether there was one."""
+        """Free some space of the oldest snapshot. Returns whether there was one.
+
+        Calls may be waiting, and deleting a large file takes long. So such a file is only shortened, and `trim` deletes the rest.
+        """
         with self._changing:
-            return self._drop(self._snapshots[:1])
+            oldest = self._snapshots[:1]
+            if oldest and self._shorten(oldest[0].path):
+                self._snapshots = (oldest[0]._replace(ended_s=0), *self._snapshots[1:])
+                return True
+        return self._drop(oldest)
 
     def clear(self) -> bool:
         """Delete all snapshots but the last copies. Returns whether there were any."""
-        with self._changing:
-            return self._drop(self._snapshots)
+        return self._drop(self._snapshots)
 
     def _excess(self) -> _Snapshot | None:
         """The next snapshot that must go.
@@ -250,7 +257,8 @@ class History:
 
     def _drop(self, dropped: Iterable[_Snapshot]) -> bool:
         paths = {each.path for each in dropped}
-        self._snapshots = tuple(each for each in self._snapshots if each.path not in paths)
+        with self._changing:  # not while deleting, or `drop_oldest` would wait
+            self._snapshots = tuple(each for each in self._snapshots if each.path not in paths)
         for path in paths:
             self._remove(path)
         return bool(paths)
@@ -265,6 +273,18 @@ class History:
 
     def _remove(self, directory: str) -> None:
         shutil.rmtree(directory, ignore_errors=True, dir_fd=self._descriptor)
+
+    def _shorten(self, directory: str) -> bool:
+        """Cut the end off a large file, unless it has another name, as in `before-edit/`. Returns whether there was one."""
+        with suppress(OSError):
+            for _, _, names, parent in os.fwalk(directory, dir_fd=self._descriptor):
+                for name in names:
+                    if (found := os.lstat(name, dir_fd=parent)).st_size > _STEP_BYTES and found.st_nlink == 1:
+                        with open(f"{directory}/{name}", "r+b", opener=self._opener) as file:
+                            file.truncate(found.st_size - _STEP_BYTES)
+                            os.fsync(file.fileno())  # some file systems free the space only now
+                        return True
+        return False
 
     def _size_of(self, directory: str) -> int:
         walk = os.fwalk(directory, dir_fd=self._descriptor)
