@@ -295,9 +295,18 @@ def test_code_that_does_not_repeat_the_past_is_refused(writer, calls, rewind, ed
     writer.save("a", commits=commits)
     writer.save("b")
     install(SOURCE.replace(*edit))
-    assert f"does not repeat the stored {what}" in rewind(4)
+    assert (f"does not repeat the stored {what}" if commits else "no checksum") in rewind(4)
     assert positions(calls("--results", status=int(what == "results"))) == ([] if what == "results" else [3, 4])
     assert positions(calls()) == [3, 4]
+
+
+def test_edited_code_is_refused_within_a_commit_whose_ends_it_repeats(writer, rewind):
+    writer.save("a")
+    writer.call("save", "b", "draft", commits=False)
+    writer.save("b")
+    install(SOURCE.replace("] = text", "] = text.replace('draft', 'invented')"))
+    assert "--before 4" in rewind(5)
+    assert rewind(4) == {"a": "true"}
 
 
 def test_an_accepted_edit_does_not_rewrite_the_past(writer, rewind):

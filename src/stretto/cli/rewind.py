@@ -10,7 +10,7 @@ from time import monotonic
 
 from stretto.catalog import service
 from stretto.cli.copying import header_for
-from stretto.cli.history import DirectoryHistory, Snapshot, point_of, warn
+from stretto.cli.history import DirectoryHistory, Snapshot, point_of
 from stretto.cli.output import Progress, progress_line
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
@@ -34,8 +34,6 @@ def write_state_before(config: ClusterConfig, directory: Path, before: int | dat
                 writer.add(chunk)
                 show(f"writing, {writer.size >> 20:,} MiB so far", None)
             writer.finish()
-    if not rewind.is_exact:
-        warn("this code was edited since. It repeats the data shortly before and after that call; for certainty, use the code of that time")
     return writer.size, position - 1
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -229,6 +230,16 @@ def test_an_observer_writes_each_checkpoint_to_its_disk_once():
     node.state.watch()
     node.on_message(0, Entries(3, [opening(3)], bytes(16)))
     assert len(compactions) == 1
+
+
+def test_an_observer_stores_which_code_executes_its_log():
+    port, stored = RecordingPort(OWN, durable=True), []
+    port.persist, port.compact = stored.append, stored.append
+    node = following(port)
+    node.state.user_code = SimpleNamespace(fingerprint="code", platform="")
+    node.on_message(0, Entries(1, [opening(1), opening(2)], bytes(16)))
+    [compaction] = [each for each in stored if isinstance(each, list)]
+    assert (stored[0].fingerprint, compaction[-1].fingerprint) == ("code", "code")
 
 
 def test_an_observer_asks_another_replica_after_two_silent_intervals():

@@ -370,11 +370,11 @@ class Rewind:
 
     Only the outcomes next to that state count. Earlier ones may be of the code before an accepted edit, and both digests are cumulative.
 
-    `is_exact`: False if the state lies within a commit of other code. An edit could then change a value that this commit overwrites.
+    A state within a commit has no outcome of its own. An edit could change a value there that the same commit overwrites, so only the
+    code of that time may give it.
     """
 
     def __init__(self, snapshot: Snapshot, position: int, new_machine: Callable[[], StateMachine]) -> None:
-        self.is_exact = True
         self._replay = _Replay(snapshot, new_machine)
         self._position = position
 
@@ -390,6 +390,11 @@ class Rewind:
             on_commit(commit.position)
         if previous is not None:
             replay.check_state(previous)
+        if count and (code := replay.state.user_code) and code.fingerprint != commit.fingerprint:
+            raise StrettoError(
+                f"this code is not known to be that of position {self._position}, and the state there has no checksum to verify it;"
+                f" {_REMEDY}, or go back to the last state that has one, with --before {self._position - count}"
+            )
         self._execute(commit.requests[:count])
         replay.commit()
         replay.state.request_checkpoint(self._position - 1)
@@ -399,7 +404,6 @@ class Rewind:
         if count:
             self._execute(commit.requests[count:])
             replay.check_state(commit)
-            self.is_exact = not replay.is_other_code(commit)
 
     def _execute(self, requests: Iterable[Request]) -> None:
         for request in requests:
