@@ -17,7 +17,7 @@ from stretto.core.config import ClusterConfig, Limits, Member
 from stretto.core.roles import Role, address_for
 from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Request
-from stretto.replication.records import Known, Outcome
+from stretto.replication.records import Known, Outcome, Verdict
 from stretto.replication.rsm.config_entries import encode_configuration
 from stretto.replication.rsm.schema import with_schema
 from stretto.replication.rsm.sessions import session_from_results
@@ -329,16 +329,22 @@ def test_a_service_that_stores_a_clock_is_told_so(new_writer, rewind):
 
 
 @pytest.mark.parametrize("mark", ["file", "verdict"])
-def test_distrusted_data_is_not_rewound(writer, rewind, mark):
+def test_distrusted_data_is_not_rewound(writer, calls, rewind, mark):
     writer.save("a", "b")
     writer.checkpoint()
     if mark == "file":
         writer.disk.distrust("outvoted")
-        assert "never had" in rewind(4, snapshots_in(Path("data"))[0])
-    else:
-        writer.disk.persist(writer._outcome(is_outvoted=True))
-        writer.checkpoint()
+    else:  # it comes some checkpoints after the difference, and has lapsed since
+        for key in "cde":
+            writer.save(key)
+            if key == "e":
+                writer.disk.persist(Verdict(writer.state.outcome_at(writer.state.committed), is_outvoted=True))
+            writer.checkpoint()
+        writer.save("f")
+        assert [*rewind(8)] == [*"abcde"]
     assert "never had" in rewind(4)
+    assert "never had" in rewind(4, snapshots_in(Path("data"))[0])
+    assert "may have had other results" in calls("--results")[1]
 
 
 def test_the_files_of_another_cluster_are_refused(writer, calls, rewind):

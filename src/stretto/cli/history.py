@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -17,7 +18,7 @@ from stretto.cli.old_data import codec_for, previous_digests
 from stretto.cli.output import echo
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.replication.records import Outcome
+from stretto.replication.records import Outcome, Verdict
 from stretto.replication.recovery.history import Point, origin_of
 from stretto.runtime.datadir.disk import check_trust
 from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
@@ -30,6 +31,8 @@ from stretto.storage.store import each_record
 
 _MOVE_TIMEOUT_S, _PAUSE_S = 2.0, 0.02
 """For how long, and at which interval, a reader waits for a replica that is moving files into its history."""
+_OUTVOTED = msgspec.msgpack.encode(Verdict(0, is_outvoted=True))[-4:]
+"""The fields after the digest, with which each such record ends."""
 
 
 def point_of(bound: int | datetime) -> Point:
@@ -76,6 +79,15 @@ class Snapshot:
 def _stored_cluster_id(path: Path) -> bytes:
     epoch = read_epoch(path)
     return observed_cluster_id(path) if epoch is None else epoch.membership.cluster_id
+
+
+def _may_have_verdict(path: Path) -> bool:
+    """Search the bytes of a snapshot, which is far faster than decoding its records."""
+    try:
+        files = ReadOnlyDirectory(path)
+        return any(files.view(name).find(_OUTVOTED, 0) >= 0 for name in filter(is_data_file, files.names()))
+    except (OSError, StrettoError):
+        return True
 
 
 class _Origin(NamedTuple):
@@ -125,19 +137,21 @@ class DirectoryHistory:
         newest = max((generation_of(name, CHECKPOINT) or 0 for name in names), default=0)
         return segment_name(newest - 1) in names or (self._directory / STAGING).exists()
 
-    def distrust(self, snapshot: Snapshot | None = None) -> str:
-        """Why the replica's states may differ from the cluster's, now or in this snapshot; empty if nothing says so."""
-        is_snapshot = (parent := self._directory.resolve().parent).name == HISTORY
+    def distrust(self, snapshot: Snapshot) -> str:
+        """Why the replica's states may differ from the cluster's, from this snapshot on; empty if nothing says so.
+
+        A verdict may come long after the difference, and lapse again. So all later files count, even if a snapshot was named alone.
+        """
+        path = snapshot.path.resolve()
+        data = path.parent.parent if path.parent.name == HISTORY else path
         try:
-            check_trust(ReadOnlyDirectory(parent.parent if is_snapshot else self._directory))
+            check_trust(ReadOnlyDirectory(data))
         except Corrupt as mark:
             return mark.reason
-        suspects = {self.current, snapshot}
-        if snapshot is not None and snapshot.path in self._paths[:-1]:  # a verdict comes some time after the difference
-            suspects.add(self._opened(self._paths[self._paths.index(snapshot.path) + 1]))
-        if any(type(record) is Outcome and record.is_outvoted for each in suspects if each is not None for record in each):
-            return "a majority had other data"
-        return ""
+        later = [each for each in snapshots_in(data) if path != data and each.name > path.name]
+        suspects = chain([snapshot], map(self._opened, filter(_may_have_verdict, (*later, data))))
+        is_outvoted = any(type(record) is Outcome and record.is_outvoted for each in suspects for record in each or ())
+        return "a majority had other data" if is_outvoted else ""
 
     def snapshots(self, since: Point, *, only_earlier: bool = False) -> Iterator[Snapshot]:
         """Yield the snapshots that may have entries from this point on, oldest first. `only_earlier`: those that begin before it."""

@@ -76,9 +76,9 @@ class _Printer:
                 return self._summarize()
 
     def _lines(self, history: DirectoryHistory) -> Iterator[str]:
-        if self._has_results and (reason := history.distrust()):
-            warn(f"the cluster may have had other results than this replica ({reason})")
-        for snapshot in history.snapshots(self._since):
+        for index, snapshot in enumerate(history.snapshots(self._since)):
+            if self._has_results and not index and (reason := history.distrust(snapshot)):
+                warn(f"the cluster may have had other results than this replica ({reason})")
             callers: dict[int, str] = {}
             for found in self._listing.read(snapshot):
                 if isinstance(found, Entry):
