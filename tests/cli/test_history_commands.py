@@ -30,8 +30,12 @@ from stretto.testing import read_backup
 
 SOURCE = """
 import time
-from pydantic import SecretStr
+from pydantic import BaseModel, SecretStr
 from stretto import Map, Service, operation
+
+class Login(BaseModel):
+    user: str
+    password: SecretStr
 
 class Notes(Service):
     def __init__(self) -> None:
@@ -50,6 +54,10 @@ class Notes(Service):
     def echo(self, secret: SecretStr, data: list[bytes]) -> SecretStr:
         print("a service may print")
         return secret
+
+    @operation
+    def enrol(self, login: Login) -> None:
+        pass
 """
 CONFIG = ClusterConfig((Member("127.0.0.1", 7_000),), service="history_notes:Notes", name="notes")
 CRON = address_for(Role.WRITER, 1)
@@ -225,6 +233,13 @@ def test_secrets_are_masked_unless_the_listing_is_raw(writer, calls):
     assert calls("--raw")[0][0]["arguments"] == ["hunter2", ["FLUSHALL", {"base64": "/w=="}]]
 
 
+@pytest.mark.parametrize("login", [{"password": "hunter2"}, {"user": "u", "password": ["hunter2"]}])
+def test_the_error_of_a_malformed_call_shows_no_secret(writer, calls, login):
+    writer.append(writer.session, (msgspec.msgpack.encode(["enrol", login]),))
+    [line], _ = calls("--results")
+    assert ("error" in line, "hunter2" in str(line)) == (True, False), line
+
+
 @pytest.mark.parametrize(
     "operation", [b"\xc1", b"\x92\xa4save\x01", b"\x91" * 5_000, b"\x92\xa4save\x81\x81\x01\x02\xd4\x01\x02", b"\x91\xa7timer x"]
 )
@@ -371,8 +386,38 @@ def test_a_rescue_takes_the_best_copy_of_an_observer(new_writer):
     assert [*read_backup("last.backup", service_class(CONFIG.service))["notes"]] == ["a", "b"]
 
 
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+@pytest.mark.parametrize("starts", range(3))
+def test_an_observer_of_release_0_7_is_rescued_without_its_cluster_id(new_writer, has_checkpoint, starts):
+    writer = new_writer(is_observer=True)
+    writer.save("a")
+    if has_checkpoint:
+        writer.checkpoint()
+    first, second = (session_from_results(writer.append(OPEN_SESSION, ())) for _ in range(2))
+    for key, session in zip("bcde", (first, second, writer.session, first), strict=True):
+        writer.save(key, session=session)
+    writer.save("refused", session=first + 1)
+    Path("data", CLUSTER_ID).unlink()
+    for _ in range(starts):
+        new_writer(is_observer=True).save("a")  # it is stopped before it has caught up
+    shutil.copytree("data", "stopped")
+    assert run(["backup", "rescue", "stopped", "last.backup"]) == 0
+    assert [*read_backup("last.backup", service_class(CONFIG.service))["notes"]] == [*"abcde"]
+
+
+def test_a_rescue_refuses_to_guess_which_sessions_were_dropped(new_writer, capsys):
+    writer = new_writer(is_observer=True)
+    writer.configure(max_sessions=1)
+    writer.save("a", session=session_from_results(writer.append(OPEN_SESSION, ())))
+    shutil.copytree("data", "stopped", ignore=shutil.ignore_patterns(CLUSTER_ID))
+    assert run(["backup", "rescue", "stopped", "last.backup"]) == 2
+    assert "cannot be replayed without the cluster ID" in capsys.readouterr().err
+
+
 def test_wrong_use(writer, calls):
-    assert "neither a position nor a time" in calls("--since", "yesterday", status=2)[1]
+    for bound in ("yesterday", "", "-1", "0001-01-01", "9" * 5_000):
+        assert "neither a position nor a time" in calls("--since", bound, status=2)[1]
+    assert "must be before" in calls("--since", "5", "--until", "4", status=2)[1]
     shutil.rmtree("data")
     Path("data").mkdir()
     assert "holds no replica data" in calls(status=2)[1]

@@ -6,6 +6,7 @@ import asyncio
 import re
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import redirect_stdout
 from datetime import datetime
 from functools import lru_cache
@@ -180,9 +181,9 @@ def rescue(sources: tuple[Path, ...], name: str, config_file: Path, as_json: boo
         raise click.UsageError("a rescue cannot go to standard output; name a file")
     file = Path(name)
 
-    def copy(source: Path, target: Path) -> Rescued:
+    def copy(source: Path, target: Path, known: Sequence[bytes]) -> Rescued:
         if not _is_address(source):
-            return rescue_directory(load_config(config_file), source, target)
+            return rescue_directory(load_config(config_file), source, target, known)
         host_port = MemberPlace()(str(source))
         return rescue_running(load_present(config_file, must_reply=False), host_port, target)
 

@@ -34,8 +34,10 @@ from stretto.runtime.datadir.epoch_file import EPOCH
 from stretto.runtime.system.permissions import PRIVATE_DIRECTORY, open_private
 
 HISTORY = "history"
+OBSERVED = "observed"
+"""The name of a marker file that says the data is an observer's copy of the state, which the next start moves to the history."""
 CLUSTER_ID = "cluster-id"
-"""The file with the cluster ID of an observer, whose records lack it. It exists once those hold a whole state."""
+"""The file with the cluster ID of an observer, whose records lack it. It is empty unless those hold a usable state."""
 STAGING = f"{HISTORY}/new"
 """The snapshot that is being filled."""
 
@@ -68,6 +70,12 @@ def observed_cluster_id(snapshot: Path) -> bytes:
         return (snapshot / CLUSTER_ID).read_bytes()
     except OSError:
         return b""
+
+
+def lacks_cluster_id(snapshot: Path) -> bool:
+    """Whether an observer of release 0.7 has written this directory or last copy. That release stored no cluster ID."""
+    is_observed = snapshot.suffix == _LAST_COPY or (snapshot / OBSERVED).exists()
+    return is_observed and not any((snapshot / name).exists() for name in (CLUSTER_ID, EPOCH))
 
 
 def read_callers(snapshot: Path) -> dict[Address, tuple[str, str]]:
@@ -169,6 +177,11 @@ class History:
                 self._sync(snapshot.path)
                 self._sync(HISTORY)
                 self._release(self._last_copies[1:-1])
+
+    @property
+    def is_moving_last_copy(self) -> bool:
+        """Whether `keep_last_copy` was interrupted."""
+        return self._exists(STAGING + _LAST_COPY)
 
     def release_last_copies(self) -> None:
         """Make the last copies ordinary snapshots, since the current files have all that they have."""
