@@ -112,6 +112,7 @@ def change_members(machines):
     machines.follow("undo-a-mistake#Keep a copy at another site")
     assert "aGVsbG8=" in machines.run("stretto backup dump last.backup")
     machines.run("rm observed.backup")
+    wait_for(lambda: f"{SUBNET}4:" not in machines.run("stretto member list"), "the members have forgotten the stopped observer")
     machines.follow("replace-a-member#Add an observer")
     start, wait, *_ = commands("replace-a-member#Replace a member")
     machines.run(*(command.replace("10.0.0.4", "10.0.0.5") for command in (start, wait)))
