@@ -127,6 +127,17 @@ def test_restarts_in_turn_wait_half_a_second_for_a_member_that_has_long_been_dow
         assert cluster.serving() == [0, 1]
 
 
+def test_a_peer_that_restarts_before_its_next_report_waits_half_a_second_too():
+    """A replica of the previous release enters no view when its peer resumes, so its next report can be seconds away."""
+    cluster = Cluster()
+    cluster.crash(2)
+    cluster.run(ABSENCE)
+    for index in (1, 0):
+        cluster.start(index)
+        cluster.run(600 * MS, lambda flight: not isinstance(flight.message, Written))
+        assert cluster.serving() == [0, 1]
+
+
 def test_a_member_that_has_long_been_down_waits_half_a_second_for_one_that_has_just_failed():
     cluster = Cluster()
     cluster.crash(2)

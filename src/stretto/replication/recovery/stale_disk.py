@@ -199,7 +199,8 @@ class Resumption(Part):
 
     def _end_without_missing(self) -> None:
         """Resume after a wait in vain. The missing members count as absent, so that a peer's restart does not wait for them again."""
-        self._heard_ns |= dict.fromkeys(set(self.group.peers) - self.answered, self.port.now_ns - _ABSENT_NS)
+        silent_since_ns = min(self._heard_ns[peer] for peer in self.answered) - _ABSENT_NS  # also for a peer that reports no more
+        self._heard_ns |= dict.fromkeys(set(self.group.peers) - self.answered, silent_since_ns)
         self._end()
 
     def _end(self) -> None:
