@@ -150,6 +150,8 @@ class WriteComparison(Part):
         self._differences = self.differences
         self.is_outvoted &= len(self._differences) >= self.group.quorums.majority
         self._has_withdrawn, self._replies, self._asked = self.is_outvoted, {}, {}
+        if not self.group.peers:  # our data is the majority's, and members that are added later must get it
+            self._note_agreement()
         if not (self.suspected or self._differences) and self._outvoted_at is None:
             self._round_ns = 0
             return
