@@ -8,6 +8,7 @@ from stretto.core.node import COMPACT_NOW
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults.base import MILLISECOND, Fault, MachineFault
 from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS, PowerCut
+from stretto.lab.simulation.lifecycle import in_service
 from stretto.lab.simulation.world import Machine
 from stretto.lab.support.distributions import log_uniform
 from stretto.storage.format import HEADER_BYTES
@@ -94,7 +95,7 @@ class OldCopy(DiskFault):
     """A replica crashes, and restarts with a stale data directory. It must detect that and stop.
 
     Detection needs peers that know of its later writes. It reports them once a second and when it enters a view, so it is restarted until
-    the peers know.
+    the peers know, each time once it serves again.
     """
 
     for_good = True
@@ -117,7 +118,7 @@ class OldCopy(DiskFault):
             self.machine.disk.restore(copy)
             lifecycle.restart_from_copy(self.machine)
             return {"written": written[1]}
-        if self.machine in lifecycle.may_crash() and self.machine.served:
+        if self.machine in lifecycle.may_crash() and in_service(self.machine):
             lifecycle.crash(self.machine)
             copy = self.machine.disk.copy()
             lifecycle.restart(self.machine)
