@@ -42,6 +42,7 @@ OUTSIDE_THE_RULES = {
     "stretto.services.edits.project",
     "stretto.services.interruption",
     "stretto.services.values.dates",
+    "stretto.services.values.models",
 }
 """Parts of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
 CORE_DEPENDENCIES = {"msgspec"}

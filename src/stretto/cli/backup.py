@@ -143,10 +143,10 @@ def dump(owns_process: bool, name: str) -> None:
 @json_option
 @click.pass_obj
 def rewind(owns_process: bool, directory: Path, name: str, before: int | datetime, config_file: Path, as_json: bool) -> None:
-    """Write the state just before a call to FILE, from the history in the data directory DIR. Its replica may be running.
+    """Write the state just before a call to FILE.
 
-    The command loads the whole state, and executes the calls since the previous checkpoint again. It refuses if they do not
-    give the stored results and data. FILE may be - for standard output.
+    DIR is a data directory, whose replica may be running. The command loads the whole state, and executes the calls since the previous
+    checkpoint again. It refuses if they do not give the stored results and data. FILE may be - for standard output.
     """
     from stretto.core.config import load_config
     from stretto.runtime.system.hash_seed import adopt_hash_seed
