@@ -27,12 +27,12 @@ def stored_fields(configuration: Configuration) -> tuple[object, ...]:
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encode the operation of a configuration entry.
 
-    At cluster version 1, these are the bytes of release 0.2. Later, `SENTINEL_VERSION` replaces the
-    service's version, which moves to the end.
+    At cluster version 1, these are the bytes of release 0.2, unless a restore has left the floor pending. Later, `SENTINEL_VERSION`
+    replaces the service's version, which moves to the end.
     """
     version, *fields = stored_fields(configuration)
     if configuration.cluster_version < Since.STORED_VERSION:
-        return msgspec.msgpack.encode((version, *fields[:-1]))
+        return msgspec.msgpack.encode((version, *(fields if configuration.number_floor else fields[:-1])))
     return msgspec.msgpack.encode((SENTINEL_VERSION, *fields, version))
 
 
