@@ -73,7 +73,7 @@ def test_a_loop_does_not_starve_the_waiters(run, monkeypatch):
 @pytest.mark.thorough
 def test_the_costs_of_waiting_do_not_grow_with_the_waiters(monkeypatch):
     monkeypatch.setattr("stretto.lab.bench.waiters._JOBS", 10)
-    monkeypatch.setattr("stretto.lab.bench.waiters._SETTLE_S", 0.5)
+    monkeypatch.setattr("stretto.lab.bench.waiters._WARM_UP_S", 0.5)
     costs = measure(workers=20, waiters=30, watches=30)
     assert 3 <= costs.operations_per_job <= 10
     assert 3 <= costs.operations_per_job_own_clients <= 10
