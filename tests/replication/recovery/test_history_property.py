@@ -1,6 +1,7 @@
 """Histories of simulated clusters under faults: each acknowledged call is listed once or in a gap, and each rewind is exact."""
 
 import os
+import re
 import shutil
 from collections import Counter, defaultdict
 from functools import partial
@@ -9,7 +10,7 @@ from random import Random
 
 import pytest
 
-from stretto import Cell, Map, Service, operation
+from stretto import Cell, Map, Service, StrettoError, operation
 from stretto.catalog import protocol
 from stretto.cli.history import DirectoryHistory
 from stretto.core.config import Limits
@@ -137,6 +138,15 @@ def rewound(directory, point):
     return None
 
 
+def verifiable(directory, position):
+    """This position, or the earlier one that a refusal names. A recovering replica stores its fingerprint only after its first commit."""
+    try:
+        rewound(directory, Point(position))
+    except StrettoError as error:
+        return int(re.search(r"--before (\d+)$", str(error))[1])
+    return position
+
+
 def check_directory(directory, committed, acknowledged, random, seen):
     """Returns the acknowledged calls that it lists, or reports as missing or as not known to be committed."""
     found, listing = listed(directory, Point(), new_machine)
@@ -166,8 +176,13 @@ def check_directory(directory, committed, acknowledged, random, seen):
             later = [each for each in entries if point.is_reached(each.position, each.time_ns)]
             assert outline(listed(directory, point)[0]) == outline(later)
         if entry.position > first and (state := committed[entry.position - 1][2]) is not None:
-            assert rewound(directory, Point(entry.position)) == (entry.position, state)
-            seen["rewinds"] += 1
+            position = verifiable(directory, entry.position)
+            if position != entry.position:
+                seen["refusals"] += 1
+                state = committed.get(position - 1, (None,) * 3)[2]
+            if state is not None:
+                assert rewound(directory, Point(position)) == (position, state)
+                seen["rewinds"] += 1
     seen.update(type(each).__name__ for each in found)
     reported = [*(committed[position][0] for position in missing if position >= first), *listing.uncommitted]
     return {*calls, *(call for request in reported for call in request.operations)}
@@ -193,4 +208,5 @@ def test_each_acknowledged_call_is_listed_once_or_in_a_gap_and_each_rewind_is_ex
         print(f"seed {seed}; to replay it, run this test with STRETTO_SEEDS={seed + 1}")
         check_run(name, kind, seed, tmp_path / str(seed), seen)
     assert all(seen[what] for what in (Entry.__name__, Gap.__name__, "rewinds"))
+    assert seen["refusals"] < seen["rewinds"] / 4
     assert seen[Restore.__name__] or kind != "members"
