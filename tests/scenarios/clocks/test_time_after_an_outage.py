@@ -15,6 +15,7 @@ from stretto.core.leases import MARGIN_S, SHARE
 from stretto.lab.simulation.world import EPOCH_NS
 from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.replication.messages import OPEN_SESSION, GetTime, Request
+from stretto.replication.recovery.stale_disk import Resumption
 from support.kinds import all_if_thorough
 from support.timed_cluster import CUT, HOUR_S, RARE_HEARTBEATS, SECOND, Cluster, Links, deafen
 
@@ -169,6 +170,11 @@ def test_replicas_that_were_away_let_no_timestamp_from_before_the_time_went_back
 
 @pytest.mark.parametrize("restarted", [1, 3])
 def test_a_restarted_leader_takes_the_time_over_in_a_new_view(restarted, monkeypatch):
+    """Its peers name no view, like those of release 0.7. Otherwise every restart starts a new one."""
+    on_reply = Resumption.on_written_reply
+    monkeypatch.setattr(
+        Resumption, "on_written_reply", lambda self, source, reply: on_reply(self, source, replace(reply, view=None, vouched=None))
+    )
     monkeypatch.setattr("stretto.replication.views.view_change.ViewChange.fence", lambda self: False)  # as on the fast path
     cluster = WatchedCluster(durability="disk", timeouts=NO_SUSPICION)
     for replica in cluster.replicas[:restarted]:

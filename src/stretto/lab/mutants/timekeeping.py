@@ -160,7 +160,7 @@ MUTANTS = (
         "stretto.replication.clocks.clock_sync",
         "self.keeper.resumed_view = record.view",
         "pass",
-        _WENT_BACK,
+        scenario("clocks/test_time_after_an_outage.py::test_a_restarted_leader_takes_the_time_over_in_a_new_view"),
     ),
     Mutant(
         "time-in-doubt-within-a-view",
