@@ -181,9 +181,8 @@ def test_a_test_has_failed_if_it_waits_for_ever_and_not_if_it_is_slow(monkeypatc
 @pytest.mark.release
 def test_a_sweep(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     tests, record = directory_with(tmp_path, ENTIRE_TEST), tmp_path / "record.jsonl"
-    for helper in Path(__file__).parents[2].glob("*.py"):  # the sweep has to run with the project's own conftest.py
-        if not helper.name.startswith("test_"):
-            shutil.copy(helper, tests)
+    shutil.copy(Path(__file__).parents[2] / "conftest.py", tests)  # the sweep has to run with the project's own
+    shutil.copytree(Path(__file__).parents[2] / "support", tests / "support")
     words = ["-m", "stretto", "mutants", "--sweep", "--package", "replication", "--tests", str(tests), "--record", str(record), "--json"]
     process = start_python(*words, "--seconds", "600")
     out, errors = process.communicate()
