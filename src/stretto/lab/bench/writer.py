@@ -39,6 +39,8 @@ METHODS = ("get", "put")
 _TIMEOUT_S = 10
 _ECHO_RETRANSMIT_S = 0.2
 _MAX_DATAGRAM_BYTES = 65_535
+_MAX_REDIS_CONNECTIONS = 10_000
+"""The server's default. That of redis-py is 100."""
 
 Call = tuple[str, tuple[bytes, ...]]
 """One of `METHODS`, and its arguments."""
@@ -123,21 +125,29 @@ def _stretto(target: Target) -> Any:
     return stretto.connect(target["file"]).service(KeyValueStore)
 
 
-def redis_client(target: Target) -> Any:
-    """A client of redis-py."""
-    return import_module("redis").Redis(target["host"], target["port"], password=target.get("password"))
+def redis_client(target: Target, module: str = "redis") -> Any:
+    """A client of redis-py. It opens a connection for each concurrent call."""
+    return import_module(module).Redis(
+        host=target["host"], port=target["port"], password=target.get("password"), max_connections=_MAX_REDIS_CONNECTIONS
+    )
+
+
+def _set_and_wait(client: Any, key: bytes, value: bytes, replicas: int) -> Any:
+    """A pipeline, so that both commands take one round trip."""
+    return client.pipeline(transaction=False).set(key, value).wait(replicas, _TIMEOUT_S * 1000)
+
+
+def _check_acknowledged(replies: Sequence[int], replicas: int) -> None:
+    _, acknowledged = replies
+    if acknowledged < replicas:
+        raise TimeoutError(f"{acknowledged} replicas acknowledged a write within {_TIMEOUT_S} s")
 
 
 def _redis(target: Target) -> Any:
     client, replicas = redis_client(target), target["wait"]
 
     def put_and_wait(key: bytes, value: bytes) -> None:
-        pipeline = client.pipeline(transaction=False)  # one round trip for both commands
-        pipeline.set(key, value)
-        pipeline.wait(replicas, _TIMEOUT_S * 1000)
-        _, acknowledged = pipeline.execute()
-        if acknowledged < replicas:
-            raise TimeoutError(f"{acknowledged} replicas acknowledged a write within {_TIMEOUT_S} s")
+        _check_acknowledged(_set_and_wait(client, key, value, replicas).execute(), replicas)
 
     return SimpleNamespace(put=put_and_wait if replicas else client.set, get=client.get)
 
@@ -215,6 +225,25 @@ _CLIENTS: dict[str, Callable[[Target], Any]] = {
 }
 
 
+# Clients for asyncio. Each has the same two methods, which return awaitables.
+
+
+async def _async_stretto(target: Target) -> Any:
+    return stretto.connect_async(target["file"]).service(KeyValueStore)
+
+
+async def _async_redis(target: Target) -> Any:
+    client, replicas = redis_client(target, "redis.asyncio"), target["wait"]
+
+    async def put_and_wait(key: bytes, value: bytes) -> None:
+        _check_acknowledged(await _set_and_wait(client, key, value, replicas).execute(), replicas)
+
+    return SimpleNamespace(put=put_and_wait if replicas else client.set, get=client.get)
+
+
+_ASYNC_CLIENTS = {"stretto": _async_stretto, "redis": _async_redis}
+
+
 # Kinds of concurrency. Each returns a function that fills one window.
 
 
@@ -234,10 +263,7 @@ def _threads(client: Any, count: int) -> Callable[[Window], object]:
     return lambda window: list(pool.map(_blocking(client), [window] * count))
 
 
-def _tasks(file: str, count: int) -> Callable[[Window], None]:
-    async def connect() -> Any:
-        return stretto.connect_async(file).service(KeyValueStore)
-
+def _tasks(target: Target, count: int) -> Callable[[Window], None]:
     async def fill(window: Window) -> None:
         methods = {name: getattr(store, name) for name in METHODS}
         for called in window.starts():
@@ -249,7 +275,7 @@ def _tasks(file: str, count: int) -> Callable[[Window], None]:
         await asyncio.gather(*(fill(window) for _ in range(count)))
 
     runner = asyncio.Runner()
-    store = runner.run(connect())
+    store = runner.run(_ASYNC_CLIENTS[target["client"]](target))
     return lambda window: runner.run(fill_together(window))
 
 
@@ -269,7 +295,7 @@ def _futures(file: str, count: int) -> Callable[[Window], None]:
 
 def _connect(target: Target, kind: str, count: int) -> Callable[[Window], object]:
     if kind == "tasks":
-        return _tasks(target["file"], count)
+        return _tasks(target, count)
     if kind == "futures":
         return _futures(target["file"], count)
     client = _CLIENTS[target["client"]](target)
