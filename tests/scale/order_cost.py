@@ -72,7 +72,7 @@ def main(orders=2_000):
         sys.path.insert(0, folder)
         for kind, text in sources.items():
             Path(f"shop_{kind}.py").write_text(text, encoding="utf-8")
-            command(f"cluster init {kind} --durability disk --service shop_{kind}:Shop")
+            command(f"cluster init {kind} --durability disk --no-multicast --service shop_{kind}:Shop")
             stack.callback(command, f"cluster down {kind}")
             command(f"cluster up {kind}")
         rounds = [{kind: asyncio.run(measure(kind, orders)) for kind in sources} for _ in range(1 + ROUNDS)][1:]

@@ -14,6 +14,7 @@ from stretto.core.config import ClusterConfig, Durability
 from stretto.lab.bench.errands import PUT, SEQUENCES, CallSequence
 from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster
+from stretto.lab.bench.ordinary_network import on_ordinary_network
 from stretto.lab.bench.report import Figures
 from stretto.runtime.admin.metrics import fetch_metrics
 from stretto.runtime.local.cluster import loopback_config
@@ -45,6 +46,7 @@ def measure_batteries(
     definition = protocol(protocol_name)
     members = replicas or definition.max_replicas or 3
     config = loopback_config(members, protocol_name, SERVICE, sequencers=definition.usual_sequencers, durability=durability)
+    config = on_ordinary_network(config)
     sequence = SEQUENCES[workload]
 
     async def run() -> tuple[_Sum, _Sum]:

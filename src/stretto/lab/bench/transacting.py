@@ -17,6 +17,7 @@ from stretto.core.errors import StrettoError
 from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster
 from stretto.lab.bench.mixes import MIXES, Zipf
+from stretto.lab.bench.ordinary_network import on_ordinary_network
 from stretto.lab.bench.report import Figures, latencies
 from stretto.runtime.local.cluster import loopback_config
 from stretto.transactions import AsyncStore, AsyncTransaction
@@ -51,6 +52,7 @@ def measure_transactions(
         configs = {}
         for number in range(1, groups + 1):
             config = loopback_config(members, protocol_name, SERVICE, sequencers=definition.usual_sequencers, durability=durability)
+            config = on_ordinary_network(config)
             stack.enter_context(own_cluster(config, progress))
             configs[f"group {number}"] = config
 

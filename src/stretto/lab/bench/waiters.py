@@ -15,6 +15,7 @@ from stretto.catalog import protocol
 from stretto.client.async_cluster import AsyncCluster
 from stretto.core.config import ClusterConfig
 from stretto.lab.bench.measure import Progress, own_cluster
+from stretto.lab.bench.ordinary_network import on_ordinary_network
 from stretto.runtime.admin.metrics import fetch_metrics
 from stretto.runtime.local.cluster import loopback_config
 from stretto.services.combine import combine
@@ -45,7 +46,7 @@ class WaitingCosts:
 
 def measure(progress: Progress = lambda *_: None, workers: int = 100, waiters: int = 150, watches: int = 200) -> WaitingCosts:
     """Start three replicas on this machine and count, for about half a minute. Raises StrettoError if a call fails."""
-    config = loopback_config(3, "adaptive", f"{__name__}:Together")
+    config = on_ordinary_network(loopback_config(3, "adaptive", f"{__name__}:Together"))
 
     async def run() -> WaitingCosts:
         progress("idle workers", 0)

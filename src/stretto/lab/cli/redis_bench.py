@@ -43,11 +43,12 @@ def command(
     Needs the programs of Redis.
     """
     from stretto.cli.redis_clusters import redis_config
+    from stretto.lab.bench.ordinary_network import on_ordinary_network
     from stretto.lab.bench.redis import check_programs, comparison
 
     words = [] if program is None else _words(program)
     check_programs()
-    config = redis_config(replicas, protocol, durability=durability)
+    config = on_ordinary_network(redis_config(replicas, protocol, durability=durability))
     with ended_by_signals(), progress_line() as progress:
         report = comparison(config, progress, requests=requests, keys=keys, elements=elements, large=large, program=words)
     if as_json:

@@ -17,6 +17,7 @@ from stretto.lab.bench import simulated_overload
 from stretto.lab.bench.clients import LoadFailure
 from stretto.lab.bench.fast_path import count_requests, share_of
 from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
+from stretto.lab.bench.ordinary_network import on_ordinary_network
 from stretto.lab.bench.overload.calls import (
     Call,
     generator_lag_s,
@@ -64,14 +65,14 @@ class Settings:
     burst_s: float = 8.0
     greedy_calls: int = 20_000
 
-    def config(self, service: str = _WORK, durability: Durability = "memory", **limits: int) -> ClusterConfig:
-        """A cluster on loopback, with datagrams of Ethernet's size. Raises ConfigurationError if the protocol does not allow it."""
+    def config(self, service: str = _WORK, durability: Durability = "disk", **limits: int) -> ClusterConfig:
+        """A cluster on this machine. Raises ConfigurationError if the protocol does not allow it."""
         definition = protocol(self.protocol)
         replicas = min(3, definition.max_replicas or 3)
         config = loopback_config(replicas, self.protocol, service, sequencers=definition.usual_sequencers, durability=durability)
         config = replace(config, limits=Limits(**limits), timeouts=Timeouts(request_timeout_ms=self.timeout_s * 1e3)).validate()
         check(config)
-        return config
+        return on_ordinary_network(config)
 
 
 class _Trial:
@@ -135,10 +136,10 @@ def _trial_of(system: str, settings: Settings, progress: Progress) -> Iterator[_
         if system == "redis-server":
             from stretto.lab.bench.redis import real_redis  # needs the extra `redis`
 
-            connect = partial(RedisClient, stack.enter_context(real_redis(is_durable=False)).port, settings.timeout_s)
+            connect = partial(RedisClient, stack.enter_context(real_redis(is_durable=True)).port, settings.timeout_s)
             yield _Trial(settings, None, Generators(stack, _GENERATORS, connect, progress))
         else:
-            config = settings.config(_REDIS if system == "redis" else _WORK, "disk" if system == "disk" else "memory")
+            config = settings.config(_REDIS if system == "redis" else _WORK, "memory" if system == "memory" else "disk")
             yield stack.enter_context(_trial(settings, config, progress))
 
 
