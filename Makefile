@@ -1,4 +1,4 @@
-# Every target sets up what it needs: Python 3.11 or later with its venv module is enough; a C compiler makes the result faster.
+# Every target sets up what it needs: Python 3.15 or later with its venv module is enough; a C compiler makes the result faster.
 
 SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(shell uname -s))
 ifeq ($(SYSTEM),Windows)
@@ -10,7 +10,7 @@ endif
 endif
 
 # The first of these that was built with its optimisations, which make everything a quarter faster; if none was, python3.
-PYTHON := $(or $(PYTHON),$(firstword $(foreach each,python3 /usr/bin/python3,$(shell $(each) .ci/optimised.py 2>/dev/null)) python3))
+PYTHON := $(or $(PYTHON),$(firstword $(foreach each,python3 python3.15 /usr/bin/python3,$(shell $(each) .ci/optimised.py 2>/dev/null)) python3))
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/installed
@@ -101,7 +101,7 @@ dist-check: setup
 setup: $(STAMP)
 
 $(BIN)/pip:
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Stretto needs Python 3.11 or later; this is " + sys.version.split()[0] + ". Name another one: make PYTHON=python3.12 ...")'
+	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15) and "Stretto needs Python 3.15 or later; this is " + sys.version.split()[0] + ". Name another one: make PYTHON=python3.15 ...")'
 	$(PYTHON) -m venv $(VENV)
 
 # Stretto without extras and tools.

@@ -12,17 +12,13 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # tests run earlier releases from the history
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: make test PYTHON=python
 
   off-linux:
@@ -36,7 +32,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: python -m pip install --constraint constraints.txt ".[testing]"
       - run: python tests/portability/off_linux.py
 
@@ -44,7 +40,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: python:3.11-bookworm # .ci/run installs Debian's packages, as root
+      image: python:3.15-bookworm # .ci/run installs Debian's packages, as root
       options: --privileged --init # tests make network namespaces, and orphans need a reaper
       env:
         PYTHON: /usr/local/bin/python3
@@ -56,5 +52,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3 # for etcd, Helm and Kubernetes
       - run: .ci/run

@@ -357,7 +357,7 @@ def test_nobody_follows_one_member_into_the_cluster_from_before_a_restore(machin
         def is_held():
             try:
                 assert cluster.within(1_000).call(Counters.read_counter, "calls") == 27
-            except (stretto.ClusterUnavailable, stretto.OutcomeUnknown):
+            except stretto.ClusterUnavailable, stretto.OutcomeUnknown:
                 return "two clusters serve" in caplog.text
             return False
 

@@ -91,7 +91,7 @@ class Programs:
                 with ExitStack() as block:
                     try:
                         lock = block.enter_context(hold(cluster, "contended", timeout=5))
-                    except (NotLocked, stretto.OutcomeUnknown):
+                    except NotLocked, stretto.OutcomeUnknown:
                         continue
                     self.turns.append(lock.token)
                     time.sleep(duration_s(random))
@@ -103,7 +103,7 @@ class Programs:
                 with ExitStack() as block:
                     try:
                         job = block.enter_context(take(cluster, "jobs", LEASE_S, timeout=5))
-                    except (NoJob, stretto.OutcomeUnknown):
+                    except NoJob, stretto.OutcomeUnknown:
                         continue
                     self.jobs.append(int(job.value))
                     time.sleep(duration_s(random))
@@ -114,7 +114,7 @@ class Programs:
                 async with AsyncExitStack() as block:
                     try:
                         job = await block.enter_async_context(take_async(cluster, "jobs", LEASE_S, timeout=5))
-                    except (NoJob, stretto.OutcomeUnknown):
+                    except NoJob, stretto.OutcomeUnknown:
                         continue
                     self.jobs.append(int(job.value))
                     await asyncio.sleep(duration_s(random))

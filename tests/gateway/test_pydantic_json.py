@@ -54,7 +54,7 @@ class Counted:
 
 class Chain(msgspec.Struct, frozen=True):
     cents: PositiveInt
-    rest: "Chain | None" = None
+    rest: Chain | None = None
 
 
 class Keyed(TypedDict):

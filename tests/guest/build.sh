@@ -16,9 +16,10 @@ if [ ! -d "$root" ]; then
     mkdir -p "$build"
     rm -rf --one-file-system "$root.unfinished"
     mmdebstrap --variant=apt --dpkgopt=force-unsafe-io \
-        --include=systemd-sysv,dbus,kmod,iproute2,e2fsprogs,xfsprogs,python3-venv,python3-dev,gcc,libc6-dev \
+        --include=systemd-sysv,dbus,kmod,iproute2,e2fsprogs,xfsprogs,gcc,libc6-dev \
         --include=containerd,containernetworking-plugins,openssl,nfs-kernel-server \
         trixie "$root.unfinished"
+    micromamba create --quiet --yes --prefix "$root.unfinished/opt/python" --relocate-prefix /opt/python --channel conda-forge python=3.15
     # docs/how-to/kubernetes.md names these versions.
     micromamba create --quiet --yes --prefix "$root.unfinished/opt/kubernetes" --channel conda-forge \
         kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd coredns
@@ -30,11 +31,11 @@ rm -rf "$root/source"
 mkdir "$root/source"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read --files-from - | tar -xC "$root/source"
 .venv/bin/python -m pip download --quiet --disable-pip-version-check --constraint constraints.txt --dest "$root/wheels" \
-    --python-version 3.13 --only-binary :all: setuptools msgspec click rich cryptography aiohttp
+    --only-binary :all: setuptools msgspec click rich cryptography aiohttp
 cp -r /usr/lib/uml/modules "$root/usr/lib/"
 cp tests/guest/job.service deploy/stretto@.service "$root/etc/systemd/system/"
 env -i PATH=/usr/sbin:/usr/bin chroot "$root" sh -e <<'END'
-[ -x /opt/stretto/bin/pip ] || python3 -m venv /opt/stretto
+[ -x /opt/stretto/bin/pip ] || /opt/python/bin/python3 -m venv /opt/stretto
 /opt/stretto/bin/pip install --quiet --no-index --find-links /wheels "/source[gateway]"
 /source/tests/guest/container_image.sh
 systemd-sysusers --inline 'u stretto'

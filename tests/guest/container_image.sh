@@ -6,18 +6,19 @@ work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 cd "$work"
 
-find /usr/lib/python3.13 /opt/stretto -type f -name '*.so' -exec ldd /usr/bin/python3 {} + | awk '$3 ~ /^\// { print $3 }' | sort -u >libraries
+find /opt/python/lib/python3.15 /opt/stretto -type f -name '*.so' -exec ldd /opt/python/bin/python3 {} + |
+    awk '$3 ~ /^\// { print $3 }' | xargs realpath --no-symlinks | sort -u >libraries
 tar -cf layer.tar --dereference --exclude pip --exclude /opt/stretto/lib64 --exclude 'config-3.*' --absolute-names --transform 's,^/,,' \
-    /usr/bin/{python3,sleep} /usr/lib/python3.13 /opt/stretto /lib64/ld-linux-x86-64.so.2 --files-from libraries
+    /usr/bin/sleep /opt/python/{bin/python3,lib/python3.15} /opt/stretto /lib64/ld-linux-x86-64.so.2 --files-from libraries
 
 # The image v3 has a second layer, in which the service has one more method.
-service=opt/stretto/lib/python3.13/site-packages/stretto/apps/kv.py
+service=opt/stretto/lib/python3.15/site-packages/stretto/apps/kv.py
 mkdir -p "$(dirname "$service")"
 sed '0,/^    @query$/s//&\n    def added(self) -> int:\n        return 3\n\n&/' "/$service" >"$service"
 tar -cf edit.tar --mode a+rX opt
 
 # The images example.com/shop have a user's service. In v2, a method stores other data.
-shop=opt/stretto/lib/python3.13/site-packages/shop.py
+shop=opt/stretto/lib/python3.15/site-packages/shop.py
 cp /source/tests/guest/inside/shop.py "$shop"
 tar -cf shop-v1.tar --mode a+rX "$shop"
 sed -i 's/^FEE = 0$/FEE = 5/' "$shop"

@@ -86,16 +86,16 @@ def test_only_a_missing_system_facility_is_blamed_on_the_system(monkeypatch, mod
 
 @pytest.fixture
 def windows_python(tmp_path, monkeypatch):
-    """conda-forge's CPython for Windows, with Stretto's dependencies. Python 3.12 and later crash wine 8."""
+    """conda-forge's CPython for Windows, with Stretto's dependencies. It needs a later wine than 8, which it crashes."""
     if missing := [name for name in ("wine", "wineserver", "micromamba") if not shutil.which(name)]:
         pytest.skip(f"needs {', '.join(missing)}")
     home = tmp_path / "windows"
     python = home / "python"
-    created = run("micromamba", "create", "-qy", "--prefix", python, "--platform", "win-64", "--channel", "conda-forge", "python=3.11")
+    created = run("micromamba", "create", "-qy", "--prefix", python, "--platform", "win-64", "--channel", "conda-forge", "python=3.15")
     if created.returncode:
-        pytest.skip(f"conda-forge's CPython 3.11 for win-64 is not available: {created.stderr}")
+        pytest.skip(f"conda-forge's CPython 3.15 for win-64 is not available: {created.stderr}")
     shutil.rmtree(python / "lib", ignore_errors=True)  # micromamba puts pip there, and wine would take it for Lib
-    wheels = ("--platform=win_amd64", "--python-version=3.11", "--only-binary=:all:", f"--constraint={ROOT / 'constraints.txt'}")
+    wheels = ("--platform=win_amd64", "--python-version=3.15", "--only-binary=:all:", f"--constraint={ROOT / 'constraints.txt'}")
     packages = ("msgspec", "click", "colorama", "rich", "hypothesis")
     check(sys.executable, "-m", "pip", "install", "--no-compile", "--target", python / "Lib" / "site-packages", *wheels, *packages)
     monkeypatch.setenv("WINEPREFIX", str(home / "wine"))

@@ -36,13 +36,13 @@ class Pair(NamedTuple):
 
 @dataclass
 class Tree:
-    children: list["Tree"]
+    children: list[Tree]
     weight: float
 
 
 @dataclass
 class WholeTree:
-    children: list["WholeTree"]
+    children: list[WholeTree]
     weight: int
 
 

@@ -83,7 +83,7 @@ class Box(Generic[T]):
 
 class Tree(msgspec.Struct):
     user: Struct
-    children: "list[Tree]" = []
+    children: list[Tree] = []
 
 
 def with_stray(record):

@@ -148,11 +148,11 @@ def test_a_model_in_a_union_is_checked_as_the_member_that_decodes_it():
 
 
 class Tree(msgspec.Struct):
-    children: list["Tree"]
+    children: list[Tree]
 
 
 class LabelledTree(msgspec.Struct, omit_defaults=True):
-    children: list["LabelledTree"]
+    children: list[LabelledTree]
     label: str = ""
 
 

@@ -114,7 +114,7 @@ class World:
     def move(self, start: str, stop: str | None, group: str, process: int) -> Client:
         """A client that moves a range."""
 
-        def steps() -> Generator[Any, Any, None]:
+        def steps() -> Generator[Any, Any]:
             with suppress(GroupUnavailable):
                 yield from self.coordinator(process).move(start, stop, group)
 
@@ -122,7 +122,7 @@ class World:
         self.clients.append(client)
         return client
 
-    def _transaction(self, process: int, steps: list[list[str]]) -> Generator[Any, Any, None]:
+    def _transaction(self, process: int, steps: list[list[str]]) -> Generator[Any, Any]:
         coordinator = self.coordinator(process)
         while True:
             index, called = len(self.history), self._now
@@ -143,7 +143,7 @@ class World:
                     self.history[index] = Transaction(process, tuple(done), called)
                 yield from draft._end()
                 outcome = "ok"
-            except (Conflict, GroupUnavailable):
+            except Conflict, GroupUnavailable:
                 outcome = "failed"
             except OutcomeUnknown:
                 pass

@@ -192,7 +192,7 @@ class Wait(_Wait[Subscription]):
             self._wakeups = self._wakeups or cluster.wakeups(self._interest)
             while (event := self._next_attempt().event(self._wakeups)) is not None:  # one attempt covers all queued events
                 self._on_wakeup(event)
-        except (EventsMissed, ClusterUnavailable):  # the attempt shows what was missed
+        except EventsMissed, ClusterUnavailable:  # the attempt shows what was missed
             self.close()
 
 
@@ -218,5 +218,5 @@ class AsyncWait(_Wait[AsyncSubscription]):
             self._wakeups = self._wakeups or cluster.wakeups(self._interest)
             while (event := await self._next_attempt().event_async(self._wakeups)) is not None:
                 self._on_wakeup(event)
-        except (EventsMissed, ClusterUnavailable):
+        except EventsMissed, ClusterUnavailable:
             self.close()

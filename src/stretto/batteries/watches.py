@@ -45,10 +45,10 @@ _REREAD_S = 30.0
 
 
 @overload
-def watch(cluster: Cluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> Generator[T, None, None]: ...
+def watch(cluster: Cluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> Generator[T]: ...
 @overload
-def watch(cluster: Cluster, method: Callable[[Any, str], _Listing], name: str) -> Generator[_Listing, None, None]: ...
-def watch(cluster: Cluster, method: Callable[[Any, Any], Any], name: Any) -> Generator[Any, None, None]:
+def watch(cluster: Cluster, method: Callable[[Any, str], _Listing], name: str) -> Generator[_Listing]: ...
+def watch(cluster: Cluster, method: Callable[[Any, Any], Any], name: Any) -> Generator[Any]:
     """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
 
     `method` returns a pair: the value, and the milliseconds after which it may change by itself, or None. Any other result raises
@@ -80,10 +80,10 @@ def watch(cluster: Cluster, method: Callable[[Any, Any], Any], name: Any) -> Gen
 
 
 @overload
-def watch_async(cluster: AsyncCluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> AsyncGenerator[T, None]: ...
+def watch_async(cluster: AsyncCluster, method: Callable[[Any, K], tuple[T, int | None]], name: K) -> AsyncGenerator[T]: ...
 @overload
-def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], _Listing], name: str) -> AsyncGenerator[_Listing, None]: ...
-async def watch_async(cluster: AsyncCluster, method: Callable[[Any, Any], Any], name: Any) -> AsyncGenerator[Any, None]:
+def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], _Listing], name: str) -> AsyncGenerator[_Listing]: ...
+async def watch_async(cluster: AsyncCluster, method: Callable[[Any, Any], Any], name: Any) -> AsyncGenerator[Any]:
     """`watch` for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
     shared = _shared_reads(cluster, asyncio.get_running_loop(), method, name, asyncio.Lock)
     resets = shared.resets
@@ -133,7 +133,7 @@ class _Reader:
         try:
             self.value, lasts_ms = call.result
             self.lasts_s = inf if lasts_ms is None else float(lasts_ms / 1_000)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             method = self._method.__qualname__
             raise TypeError(
                 f"{method} cannot be watched, since it returned {reprlib.repr(call.result)}; return (value, None) or (value, milliseconds"

@@ -86,7 +86,7 @@ def _may_have_verdict(path: Path) -> bool:
     try:
         files = ReadOnlyDirectory(path)
         return any(files.view(name).find(_OUTVOTED, 0) >= 0 for name in filter(is_data_file, files.names()))
-    except (OSError, StrettoError):
+    except OSError, StrettoError:
         return True
 
 
@@ -104,7 +104,7 @@ def _origin(path: Path) -> _Origin | None:
         codec = Codec(protocol_of_data(decode_header(data).identity.protocol).record_types)
         cluster_id, point = origin_of(record for frame in frames_of(data, file_seed(data)) for record in codec.records(frame))
         return _Origin(_stored_cluster_id(path) or cluster_id, point)
-    except (OSError, StrettoError, BadHeader, OtherVersion, msgspec.MsgspecError):
+    except OSError, StrettoError, BadHeader, OtherVersion, msgspec.MsgspecError:
         return None
 
 

@@ -21,7 +21,7 @@ def meanings(text: str) -> Iterator[Any]:
         try:
             with warnings.catch_warnings(action="ignore"):  # Python warns of the syntax of texts such as 1in
                 meaning = read(text)
-        except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
+        except ValueError, SyntaxError, TypeError, MemoryError, RecursionError:
             continue
         yield meaning
     yield text

@@ -229,7 +229,7 @@ class _LockedCommand:
         """Signal the group. Returns False if it has no process that we may signal."""
         try:
             os.killpg(self._process.pid, number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
         return True
 

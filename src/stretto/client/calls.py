@@ -77,7 +77,7 @@ class Calls:
         """Return what a call of `method` has returned, or raise its error."""
         try:
             return method.decode_result(result)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # a failure is not valid MessagePack; the codec knows all cases
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:  # a failure is not valid MessagePack; the codec knows all cases
             pass
         try:
             return self._decode_any(method, result)
@@ -97,7 +97,7 @@ class Calls:
         """Return the service's operation or query for this function. Raises TypeError or AttributeError if there is none."""
         try:
             return self._methods[method]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             pass
         if not hasattr(method, "__qualname__"):
             example = f"{(self._service or Service).__name__}.{method}"

@@ -87,7 +87,7 @@ def _timeout_ns(request: web.BaseRequest) -> int:
     text = request.query.get("timeout_ms", "")
     try:
         return timeout_in_ns(int(text))
-    except (ValueError, ConfigurationError):
+    except ValueError, ConfigurationError:
         raise InvalidRequest(f"timeout_ms: {text!r} is not an integer above 0 and below a day", argument="timeout_ms") from None
 
 

@@ -92,7 +92,7 @@ class MsgpackApi:
             if not response.prepared:
                 return web.Response(body=buffer, content_type=wire.CONTENT_TYPE)
             await response.write_eof(bytes(buffer))
-        except (ConnectionError, TimeoutError):  # the reader has left, or reads no more
+        except ConnectionError, TimeoutError:  # the reader has left, or reads no more
             if request.transport is not None:
                 request.transport.abort()
         return response

@@ -58,7 +58,7 @@ def _port(topology: Topology, element: str) -> tuple[str, int]:
     try:
         node, port = split_end(element)
         topology.wires[node][port]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise ConfigurationError(f"{element!r} is neither a node nor a link's end 'node:port'", key="failed") from None
     return node, port
 

@@ -325,8 +325,8 @@ class Copying:
 
     async def _about_stream(self, *command: Any) -> list[Any]:
         """The source's reply; nothing if the stream or group has gone meanwhile. Raises ReplyError if it refuses."""
-        reply: list[Any] | ReplyError
-        [reply] = await self._source.attempt([command])
+        replies: list[list[Any] | ReplyError] = await self._source.attempt([command])
+        [reply] = replies
         if not isinstance(reply, ReplyError):
             return reply
         if str(reply).startswith(("ERR no such key", "NOGROUP")):

@@ -457,7 +457,7 @@ class SecureChannels:
         start, proof, body = data[:START_BYTES], data[START_BYTES : START_BYTES + TAG_BYTES], data[START_BYTES + TAG_BYTES :]
         try:
             intro = _decode_introduction(body)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return
         process = data[8:START_BYTES]
         if intro.asker != self.node or len(intro.numbers) != WAYS or not self._cookies.is_valid(intro.cookie, endpoint, process):

@@ -198,4 +198,4 @@ def _converted(data: Any, example: Any) -> Any:
     parts = data if isinstance(data, list) else [data]
     if isinstance(example, tuple) and len(parts) > len(example):
         raise ValueError("more parts than a key has")
-    return tuple(map(_converted, parts, example))
+    return tuple(map(_converted, parts, example, strict=False))

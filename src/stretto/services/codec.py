@@ -116,7 +116,7 @@ class ServiceCodec:
         """The error that a failure stands for."""
         try:
             name, text = _decode_failure(memoryview(result)[1:])
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return OperationFailed(f"{self.name} gave a result that cannot be decoded")
         return error_with(self._errors.get(name, ApplicationError), text)
 

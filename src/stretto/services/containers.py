@@ -553,7 +553,8 @@ class List(Container, Generic[V]):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, List | list):
             return NotImplemented
-        return len(self) == len(other) and all(map(eq, self, other))  # unlike `list`, without identity, which a restart changes
+        # Unlike `list`, this ignores identity, which a restart changes.
+        return len(self) == len(other) and all(map(eq, self, other, strict=False))
 
     __hash__ = Container.__hash__
 

@@ -115,7 +115,7 @@ class Data:
         assert all(self._store.is_intact(keys, self._value_bytes) for keys in self._batches(self._keys))
 
     def _batches(self, keys):
-        return map(list, batched(keys, MIB // 2 // self._value_bytes))
+        return map(list, batched(keys, MIB // 2 // self._value_bytes, strict=False))
 
 
 def check(value_bytes, replicas):

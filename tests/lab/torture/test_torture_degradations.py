@@ -86,7 +86,7 @@ def reaches(network: Network, address: str) -> bool:
                 await asyncio.open_connection(address, 9)
         except ConnectionRefusedError:
             return True
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return False
         raise AssertionError("nobody listens there")
 

@@ -85,12 +85,12 @@ Row = data("a", "b")
 
 
 class Tree(msgspec.Struct):
-    children: list["Tree"]
+    children: list[Tree]
     row: Row | None = None
 
 
 class EditedTree(msgspec.Struct):
-    children: list["EditedTree"]
+    children: list[EditedTree]
     row: data("a") | None = None
 
 

@@ -93,7 +93,7 @@ def _client_process(pipe: Connection, config: ClusterConfig, plan: Plan, process
     try:
         with asyncio.Runner(loop_factory=DatagramLoop) as runner:
             runner.run(_serve(pipe, config, plan, process, send))
-    except (EOFError, BrokenPipeError):
+    except EOFError, BrokenPipeError:
         pass  # the coordinator has died
     except StrettoError as error:
         pipe.send(ClientBug(str(error)))
@@ -225,7 +225,7 @@ class Clients:
             raise LoadFailure(f"client process {index} {what} within {seconds:.0f} s")
         try:
             reply = pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise LoadFailure(f"client process {index} has died") from None
         if isinstance(reply, ClientBug):
             raise LoadFailure(f"client process {index}: {reply.text}")

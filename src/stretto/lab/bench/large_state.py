@@ -101,7 +101,7 @@ def measure_state(items: int, value_bytes: int, plan: Plan, config: ClusterConfi
     """
     config = msgspec.structs.replace(config, service=SERVICE)
     rate = plan.rate_ops_s or RATE_OPS_S
-    load = _Puts(**(vars(plan) | {"operation": KV, "rate_ops_s": rate}), items=items, value_bytes=value_bytes)
+    load = _Puts(**vars(replace(plan, operation=KV, rate_ops_s=rate)), items=items, value_bytes=value_bytes)
     progress("measuring the memory of the service alone", None)
     alone = _memory_alone(items, value_bytes)
     with own_cluster(config, progress) as cluster:

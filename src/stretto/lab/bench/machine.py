@@ -60,7 +60,7 @@ def _commit() -> str | None:
     try:
         head = _git(source, "rev-parse", "HEAD")
         return f"{head}+changes" if _git(source, "status", "--porcelain", "--", ".") else head
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
 
 

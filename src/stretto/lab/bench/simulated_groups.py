@@ -138,7 +138,7 @@ class _Groups:
 class _Process:
     """Steps on their way."""
 
-    def __init__(self, world: _Groups, session: int, steps: Generator[Any, Any, None]) -> None:
+    def __init__(self, world: _Groups, session: int, steps: Generator[Any, Any]) -> None:
         self.session = session
         self._world = world
         self._steps = steps

@@ -138,7 +138,7 @@ class RowFile:
             try:
                 row = msgspec.json.decode(line, type=dict[str, Any])
                 found[row["key"]] = row
-            except (msgspec.DecodeError, KeyError):
+            except msgspec.DecodeError, KeyError:
                 raise ConfigurationError(f"line {number} is not a row; start again with --fresh", file=self._path) from None
         return found
 

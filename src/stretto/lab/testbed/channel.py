@@ -97,7 +97,7 @@ class Channel:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._receive(reader))
                 tasks.create_task(self._talk())
-        except* (OSError, EOFError, StrettoError):
+        except* OSError, EOFError, StrettoError:
             pass  # each of these means that the connection is unusable
         finally:
             self._lose()

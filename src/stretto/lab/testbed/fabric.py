@@ -230,7 +230,7 @@ class Fabric:
         try:
             self._bring_up(self.plan.switches, made)
             self._start_controller()
-        except (NoNetwork, TestbedFailure):
+        except NoNetwork, TestbedFailure:
             return False
         return self.status().healthy
 

@@ -287,7 +287,7 @@ def decode(kind: int, body: bytes) -> Message:
     decoder = _DECODERS.get(kind)
     try:
         return Unknown(kind) if decoder is None else decoder(body)
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return Unknown(kind)
 
 

@@ -112,7 +112,7 @@ def _receive(pipe: Connection, seconds: float | None) -> Any:
         if not pipe.poll(seconds):
             raise TrafficFailure("the sender process timed out")
         return pipe.recv()
-    except (EOFError, OSError):
+    except EOFError, OSError:
         raise TrafficFailure("the sender's process has died") from None
 
 
@@ -133,7 +133,7 @@ def _send(pipe: Connection, sockets: tuple[socket.socket, ...], period_ns: int |
             start_ns += period_ns
             _send_all(sends, start_ns, watched_ns)
         pipe.send(sent_ns)
-    except (EOFError, BrokenPipeError):
+    except EOFError, BrokenPipeError:
         pass  # the parent process has exited
 
 

@@ -347,7 +347,7 @@ class Sweep:
 def _is_answered(use: Callable[[], object]) -> bool:
     try:
         use()
-    except (OSError, HTTPException, StrettoError):
+    except OSError, HTTPException, StrettoError:
         return False
     return True
 

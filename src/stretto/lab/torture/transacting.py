@@ -76,7 +76,7 @@ class Recorder:
                         done.append(step)
                     else:
                         done.append(Read(step.key, tuple(value)))
-        except (Conflict, GroupUnavailable):
+        except Conflict, GroupUnavailable:
             outcome = "failed"
         except OutcomeUnknown:
             outcome = "unknown"

@@ -121,7 +121,7 @@ class InstantSearch:
         for world in worlds:
             reached = self._reach(world.keys[key], key, rank, index, lambda position: bool(position[0] & bit))
             if reached:
-                passed = frozenset((mask ^ bit, *others) for mask, *others in reached)
+                passed = frozenset((position[0] ^ bit, *position[1:]) for position in reached)
                 yield World(world.done, {**world.keys, key: passed})
 
     def _reach(

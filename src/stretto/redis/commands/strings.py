@@ -266,7 +266,7 @@ def _number(rules: Rules, text: bytes, complaint: str) -> Fraction | None:
         fail(complaint)
     try:
         number = Decimal(text.decode("ascii"))
-    except (InvalidOperation, UnicodeDecodeError):
+    except InvalidOperation, UnicodeDecodeError:
         fail(complaint)
     if number.is_nan() or b"_" in text or text.strip() != text or (number.is_finite() and number and number.adjusted() > _LARGEST_EXPONENT):
         fail(complaint)

@@ -54,7 +54,7 @@ def method_of(operation: bytes) -> str:
         return ""
     try:
         return _decode_head(operation).method
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return ""
 
 

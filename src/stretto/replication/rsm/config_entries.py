@@ -45,7 +45,7 @@ def configuration_in(entry: Request) -> Configuration | None:
             return found
         _, *fields, version = _decode_fields(operation)
         return _decode(msgspec.msgpack.encode((version, *fields)))
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return None
 
 

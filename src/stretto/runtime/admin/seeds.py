@@ -14,7 +14,7 @@ from itertools import combinations
 from math import inf
 from pathlib import Path
 from time import monotonic, sleep
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -108,7 +108,8 @@ class SeedLookup:
             named = f"the cluster {url.name!r}" if url.name else "no cluster"
             remedy = f"correct the seeds, or use {replace(url, name=config.name)}"
             raise ConfigurationError(f"the URL names {named}, but {seed} belongs to {config.name!r}; {remedy}")
-        return SeededConfig(**msgspec.structs.asdict(config) | {"keys": self._key_file, "seeds": url.seeds})
+        fields: dict[str, Any] = msgspec.structs.asdict(config) | {"keys": self._key_file, "seeds": url.seeds}
+        return SeededConfig(**fields)
 
     def _ask_seed(self, host: str, port: int) -> None:
         try:
@@ -132,7 +133,7 @@ class SeedLookup:
             problem = error.strerror or "no reply in time"
         except ConfigurationError as error:
             problem = f"its configuration is invalid: {error}"
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, Refused):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError, Refused:
             keys = f"does not accept the key in {self._key_file}" if self._key_file else f"needs a key file in {KEYS_VARIABLE}"
             problem = f"it {keys}, or is not a member of this release"
         self._problems[host, port] = f"{seed}: {problem}"

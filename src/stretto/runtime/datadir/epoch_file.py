@@ -61,7 +61,7 @@ def read_epoch(directory: Path) -> LastEpoch | None:
         if has_checksum and content != _with_checksum(fields):
             raise msgspec.DecodeError("its checksum is wrong")
         return msgspec.json.decode(content, type=LastEpoch)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None

@@ -82,7 +82,7 @@ def probe_in(frame: bytes) -> Probe | None:
     end = _BODY_OFFSET + int.from_bytes(frame[len(_START) : _BODY_OFFSET], "big")
     try:
         return _decode(frame[_BODY_OFFSET:end])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

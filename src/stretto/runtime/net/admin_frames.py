@@ -113,7 +113,7 @@ class EncryptedAdminFrames(AdminFrames):
             (length,) = _LENGTH.unpack_from(frame, START_BYTES)
             end = START_BYTES + _LENGTH.size + length
             asker = msgspec.msgpack.decode(frame[START_BYTES + _LENGTH.size : end], type=_Asker)
-        except (struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise Refused("question that makes no sense") from None
         keys = self._keys
         secret = keys.client_secret(asker.generation, asker.role, asker.name)

@@ -36,7 +36,7 @@ class PlainReceiver:
             for _ in range(self._max_datagrams):
                 data, endpoint = self._recvfrom(self._max_bytes, socket.MSG_DONTWAIT)
                 datagrams.append((endpoint_to_int(endpoint), data))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         self.received += len(datagrams)
         return datagrams

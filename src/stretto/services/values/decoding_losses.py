@@ -105,7 +105,7 @@ def _is_read_as(stored: Any, value: Any) -> bool:
     encoded = encode_value(stored)
     try:
         return encoded == encode_value(value) or bool(msgspec.msgpack.decode(encoded, type=type(value), dec_hook=dec_hook) == value)
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return False
 
 

@@ -43,7 +43,7 @@ def without_undeclared_fields(declared: Any, encode: Callable[[Any], bytes]) -> 
 def _is_exact(value: Any, expected: Expected) -> bool:
     try:
         return not any(unexpected_groups(value, expected))
-    except (AttributeError, LookupError):  # a part is missing
+    except AttributeError, LookupError:  # a part is missing
         return False
 
 

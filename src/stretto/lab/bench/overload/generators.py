@@ -56,7 +56,7 @@ class Generators:
                 while not pipe.poll(_PROGRESS_INTERVAL_S):
                     self._progress(what, None if seconds is None else min(1.0, (monotonic() - start_s) / seconds))
             return [pipe.recv() for pipe in pipes]
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise LoadFailure(f"{what}: a load generator has exited") from None
 
 
