@@ -40,7 +40,6 @@ def since(commit):
 
 def unpacked(archive, folder):
     with tarfile.open(DATA / archive) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 has it
         files.extractall(folder)
     return folder
 

@@ -13,7 +13,6 @@ from typing import Any
 from stretto import Service, operation
 from stretto.services.service import ServiceCodec, ServiceMachine
 
-frozendict = getattr(builtins, "frozendict", dict)
 SECRET = pydantic.SecretStr("hunter2")
 
 class User(pydantic.BaseModel):

@@ -15,7 +15,8 @@ LIBRARIES = "asyncio click.testing http.server hypothesis multiprocessing.connec
 """These choose their code by the system, so they are imported before the change."""
 
 ONLY_LINUX = {
-    "os": "O_DIRECT O_NOATIME eventfd fdatasync pidfd_open posix_fadvise posix_fallocate sched_getaffinity sched_setaffinity",
+    "os": "CLONE_NEWNET O_DIRECT O_NOATIME eventfd fdatasync pidfd_open posix_fadvise posix_fallocate sched_getaffinity sched_setaffinity"
+    " setns timerfd_create unshare",
     "select": "EPOLLIN POLLRDHUP epoll",
     "selectors": "EpollSelector",
     "socket": "TCP_INFO TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
@@ -28,7 +29,7 @@ ONLY_UNIX = {
     "socket": "MSG_DONTWAIT",
     "time": "CLOCK_MONOTONIC clock_gettime clock_gettime_ns tzset",
 }
-LINUX_SYMBOLS = {"adjtimex", "fallocate", "malloc_trim", "mallopt", "prctl", "setns", "statx", "timerfd_create", "unshare"}
+LINUX_SYMBOLS = {"adjtimex", "fallocate", "malloc_trim", "mallopt", "prctl", "statx", "unshare"}
 
 
 def remove(names_by_module):

@@ -1,6 +1,5 @@
-"""A `frozendict`, which Python has from 3.15 on, is searched like a `dict`."""
+"""A `frozendict` is searched like a `dict`."""
 
-import builtins
 from collections import OrderedDict
 from typing import Any
 
@@ -12,8 +11,6 @@ from pydantic import BaseModel, SecretStr
 from stretto import OperationFailed, Service, operation
 from stretto.core.cluster_version import Since
 from stretto.services.service import ServiceCodec, ServiceMachine
-
-frozendict = getattr(builtins, "frozendict", dict)  # an older Python tests what the two must have in common
 
 
 @attrs.frozen

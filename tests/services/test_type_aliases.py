@@ -1,6 +1,5 @@
 """A `type` alias works like the type that it names."""
 
-import sys
 import typing
 from datetime import UTC, datetime
 
@@ -56,7 +55,6 @@ def test_alias_as_the_field_of_a_model():
     assert local(store_of(type(order))).keep(order) == order
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="only the type statement can make a recursive alias")
 def test_recursive_alias_is_refused():
     names = {}
     exec("type Tree = int | Branches\ntype Branches = list[Tree]", names)

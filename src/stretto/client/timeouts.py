@@ -16,18 +16,10 @@ clock_gettime: Callable[[int], float] = getattr(time, "clock_gettime", lambda cl
 
 @asynccontextmanager
 async def at_most(seconds: float) -> AsyncIterator[None]:
-    """Leave the block after `seconds`, without an error.
-
-    In a task that was cancelled earlier, `asyncio.timeout` of Python 3.11.2 raises CancelledError instead of TimeoutError.
-    """
-    task, limit = asyncio.current_task(), asyncio.timeout(seconds)
-    assert task is not None
-    if earlier := task.cancelling():
-        await asyncio.sleep(0)  # raises a cancellation that has not been delivered yet
-    try:
-        with suppress(TimeoutError):
-            async with limit:
-                yield
-    except asyncio.CancelledError:
-        if not limit.expired() or task.cancelling() > earlier:
-            raise
+    """Leave the block after `seconds`, without an error."""
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():
+        await asyncio.sleep(0)  # raises a cancellation that has not been delivered yet, which a timeout of 0 would take for its own
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            yield

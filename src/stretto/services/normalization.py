@@ -11,7 +11,6 @@ Encoding a value again also gives its addresses their one spelling; see `stretto
 
 from __future__ import annotations
 
-import builtins
 from collections.abc import Callable
 from copy import deepcopy
 from enum import Enum
@@ -40,7 +39,7 @@ _SAMPLED_VALUES, _SAMPLED_BYTES = 64, 256 << 10
 """The estimate of memory normalizes this many values, or as many as have this size. It takes a larger one to grow, without trying."""
 
 
-_DICTS: Any = dict | getattr(builtins, "frozendict", dict)
+_DICTS: Any = dict | frozendict
 _COLLECTIONS: Any = _DICTS | list | tuple
 
 _CLASSES: dict[type[inspect.Type], type] = {

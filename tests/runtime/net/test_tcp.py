@@ -108,27 +108,17 @@ def test_only_frames_to_a_peer_that_is_down_are_lost(play: Play) -> None:
     play(local_config(3), scenario)
 
 
-def finish_eagerly(loop, coroutine):
-    """Stands in for `asyncio.eager_task_factory` on Python 3.11, for a coroutine that never suspends."""
-    with pytest.raises(StopIteration):
-        coroutine.send(None)
-    finished = loop.create_future()
-    finished.set_result(None)
-    return finished
-
-
 @pytest.mark.usefixtures("patient")
 def test_a_client_reconnects_after_a_connect_fails_in_an_eager_task(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams_module, "_FIRST_BACKOFF_S", 0)
 
     async def scenario(hosting: Hosting) -> None:
         replica, client = hosting.replica(0), hosting.client()
-        loop, eager = asyncio.get_running_loop(), getattr(asyncio, "eager_task_factory", None)
-        loop.set_task_factory(eager or finish_eagerly)
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(asyncio.eager_task_factory)
         with patch("socket.socket", side_effect=OSError(errno.EMFILE, "Too many open files")):
             client.port.send(0, Note(1, LARGE))
             await hosting.until(lambda: client.port.metrics()["stream_frames_dropped"] == 1)
-        loop.set_task_factory(eager)
         client.port.send(0, Note(2, LARGE))
         await hosting.until(lambda: replica.got)
         assert replica.numbers() == [2]

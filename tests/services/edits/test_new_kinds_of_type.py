@@ -1,7 +1,5 @@
 """The checks of edits, with kinds of type that newer versions of Python and msgspec add."""
 
-import sys
-
 import msgspec
 import pytest
 from msgspec import inspect
@@ -13,21 +11,18 @@ from support.edited_services import BOOKINGS
 
 FROZEN = BOOKINGS.replace("[int, Booking]", "[int, frozendict[str, Booking]]")
 CHUNK = msgspec.msgpack.encode((0, [("bookings", [(1, {"a": {"total": 7, "receipt": "R-17"}})])]))
-needs_frozendict = pytest.mark.skipif(sys.version_info < (3, 15), reason="frozendict needs Python 3.15")
 
 
 def code_of(sources, source):
     return ServiceMachine(sources.load(source)).user_code
 
 
-@needs_frozendict
 def test_a_renamed_field_inside_a_frozendict_is_a_loss(sources):
     check = code_of(sources, FROZEN.replace("receipt", "invoice")).loss_check(code_of(sources, FROZEN).layout(1))
     with pytest.raises(LossyEdit, match=r"Booking\.receipt would be lost"):
         check(CHUNK)
 
 
-@needs_frozendict
 def test_an_added_field_inside_a_frozendict_changes_the_schema(sources):
     before, after = (ServiceMachine(sources.load(each)) for each in (FROZEN, FROZEN.replace('"none"', '"none"\n    tax: int = 0')))
     assert before.schema_checksum(1) != after.schema_checksum(1)

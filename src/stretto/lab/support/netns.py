@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import subprocess
@@ -14,7 +13,6 @@ from stretto.core.errors import StrettoError
 
 WHERE = Path("/run/netns")
 """The directory in which ip(8) keeps named namespaces."""
-_CLONE_NEWNET = 0x40000000
 
 
 class NoNetwork(StrettoError):
@@ -69,17 +67,16 @@ def entered(name: str) -> Iterator[None]:
     except FileNotFoundError:
         raise NoNetwork(f"there is no network namespace {name}") from None
     with target, open("/proc/thread-self/ns/net", "rb") as home:
-        _set_namespace(target.fileno())
+        os.setns(target, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _set_namespace(home.fileno())
+            os.setns(home, os.CLONE_NEWNET)
 
 
 def enter_new() -> int:
     """Move this thread to a new namespace without a name, and return a descriptor that keeps it alive. Raises OSError."""
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "unshare failed")
+    os.unshare(os.CLONE_NEWNET)
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
 
@@ -89,10 +86,3 @@ def run(*command: str, text: str | None = None) -> str:
     if done.returncode != 0:
         raise NoNetwork(f"{' '.join(command)} failed: {(done.stderr.strip().splitlines() or ['no reason given'])[0]}")
     return done.stdout
-
-
-def _set_namespace(descriptor: int) -> None:
-    """setns(2), which the os module of Python 3.11 does not have."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.setns(descriptor, _CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "setns failed")

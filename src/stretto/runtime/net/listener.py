@@ -92,7 +92,7 @@ class Accepting:
         for _ in range(_AT_ONCE):
             try:
                 connection, _ = self._listener.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return None
             except OSError as error:
                 self._loop.remove_reader(self._listener)
@@ -168,7 +168,7 @@ class Server:
 async def listeners_at(host: str, port: int, backlog: int) -> list[socket.socket]:
     """A listening socket for each address of `host` that this machine has. That of `::` also takes IPv4. Raises OSError.
 
-    A container without IPv6 still lists ::1 for localhost, which asyncio's `create_server` skips only from Python 3.13 on.
+    A container without IPv6 still lists ::1 for localhost.
     """
     found = await asyncio.get_running_loop().getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     is_dual = host == "::" and socket.has_dualstack_ipv6()

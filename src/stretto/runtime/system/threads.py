@@ -17,8 +17,8 @@ from typing import Any, TypeVar
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
 
-_LAUNCHERS = ("_start_new_thread", "_start_joinable_thread")
-"""The function with which `Thread.start` makes a thread of the system, until Python 3.12 and from 3.13 on."""
+_LAUNCHER = "_start_joinable_thread"
+"""The function with which `Thread.start` makes a thread of the system."""
 _POLL_INTERVAL_S = 0.002
 """The time between two checks whether a new thread has died, in seconds."""
 
@@ -48,9 +48,7 @@ def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> li
 @cache
 def detect_failed_starts() -> None:
     """From now on, `Thread.start` raises RuntimeError if the new thread dies before it runs, as it does if the system gives no thread."""
-    for name in _LAUNCHERS:
-        if hasattr(threading, name):
-            setattr(threading, name, partial(_launch, getattr(threading, name)))
+    setattr(threading, _LAUNCHER, partial(_launch, getattr(threading, _LAUNCHER)))
 
 
 def _launch(launcher: Callable[..., object], bootstrap: Any, *arguments: object, **options: object) -> object:

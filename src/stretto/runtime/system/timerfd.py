@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
@@ -11,34 +10,17 @@ from time import CLOCK_MONOTONIC
 
 from stretto.runtime.system.loop import DatagramLoop
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_TFD_TIMER_ABSTIME = 1
-
-
-class _TimerSetting(ctypes.Structure):
-    """The C library's `itimerspec`: the interval of a repeating timer (here 0), and the time of the first expiry."""
-
-    _fields_ = (
-        ("interval_s", ctypes.c_long),
-        ("interval_ns", ctypes.c_long),
-        ("at_s", ctypes.c_long),
-        ("at_ns", ctypes.c_long),
-    )
-
 
 class Alarm:
-    """Calls `on_expiry` in the loop once, at the time that was set. Python's `os` has these timers (timerfd) from version 3.13.
+    """Calls `on_expiry` in the loop once, at the time that was set.
 
     Raises OSError if the system has no more timers.
     """
 
     def __init__(self, loop: AbstractEventLoop, on_expiry: Callable[[], None]) -> None:
-        self._setting = _TimerSetting()
         self._loop = loop
         self._on_expiry = on_expiry
-        self._fd: int = _libc.timerfd_create(CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._fd < 0:
-            raise OSError(ctypes.get_errno(), "timerfd_create")
+        self._fd = os.timerfd_create(CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK | os.TFD_CLOEXEC)
         try:
             if isinstance(loop, DatagramLoop):
                 loop.serve(self, self._on_time)
@@ -54,9 +36,7 @@ class Alarm:
 
     def set(self, at_ns: int) -> None:
         """Expire at this time of the monotonic clock, or at once if it has passed; never if it is 0. This replaces the time set before."""
-        self._setting.at_s, self._setting.at_ns = divmod(at_ns, 10**9)
-        if _libc.timerfd_settime(self._fd, _TFD_TIMER_ABSTIME, ctypes.byref(self._setting), None):
-            raise OSError(ctypes.get_errno(), "timerfd_settime")
+        os.timerfd_settime_ns(self._fd, flags=os.TFD_TIMER_ABSTIME, initial=at_ns)
 
     def cancel(self) -> None:
         """Disarm the timer, ignoring errors."""

@@ -48,8 +48,8 @@ _UNORDERED = (inspect.SetType, inspect.FrozenSetType)
 _UNKNOWN = (inspect.CustomType, inspect.RawType, inspect.ExtType)
 LEAVES = (*_ATOMS, *_UNKNOWN, inspect.AnyType, inspect.ByteArrayType, inspect.MemoryViewType)
 """The kinds of type that have no other types within them."""
-MAPPINGS = (inspect.DictType, getattr(inspect, "FrozenDictType", inspect.DictType))
-"""The kinds with a key type and a value type. An older msgspec does not know the `frozendict` of Python 3.15."""
+MAPPINGS = (inspect.DictType, inspect.FrozenDictType)
+"""The kinds with a key type and a value type."""
 _EXACT = (bytes, bool, float)
 _EXAMPLE_KEYS = {
     inspect.BoolType: False,
@@ -156,7 +156,7 @@ def _example(info: inspect.Type) -> Any:
 
 def _is_comparable(bound: Any, example: Any) -> bool:
     if isinstance(example, tuple | repeat):
-        return isinstance(bound, tuple) and all(map(_is_comparable, bound, example))
+        return isinstance(bound, tuple) and all(map(_is_comparable, bound, example, strict=False))
     try:
         return bool(bound < example or bound >= example)  # NaN is neither
     except TypeError:

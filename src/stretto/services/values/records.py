@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import builtins
 import dataclasses
 from functools import cache
 from typing import Any
@@ -13,7 +12,7 @@ from stretto.core.cluster_version import CLUSTER_VERSION, Since
 from stretto.services.values.dates import hook_version
 from stretto.services.values.models import is_model
 
-ALL_MAPPINGS = (dict, getattr(builtins, "frozendict", dict))
+ALL_MAPPINGS = (dict, frozendict)
 
 
 def is_in_force(since: int) -> bool:
@@ -21,8 +20,8 @@ def is_in_force(since: int) -> bool:
     return hook_version.get(CLUSTER_VERSION) >= since
 
 
-def mappings() -> tuple[type[dict[Any, Any]], ...]:
-    """The classes that count as dicts in a search. The `frozendict` of Python 3.15 is no subclass of `dict`."""
+def mappings() -> tuple[Any, ...]:
+    """The classes that count as dicts in a search. A `frozendict` is no subclass of `dict`."""
     return ALL_MAPPINGS if is_in_force(Since.FROZENDICTS) else (dict,)
 
 
