@@ -23,6 +23,7 @@ from stretto.client.waiter import StartedCall
 from stretto.transactions import Store
 from stretto.transactions.steps import Later
 from support.hosting import local_config
+from support.signal_points import may_run_handler
 from support.waiting import wait_for
 
 
@@ -30,8 +31,8 @@ def interrupted(step, work):
     """Call `work`, and raise KeyboardInterrupt at its `step`th chance for a signal's handler. Returns its result, or the exception."""
     chances, here = itertools.count(), sys._getframe()
 
-    def chance(frame, kind, _):
-        if frame is not here and kind in ("call", "c_return") and next(chances) == step:
+    def chance(frame, event, argument):
+        if frame is not here and may_run_handler(event, argument) and next(chances) == step:
             raise KeyboardInterrupt
 
     gc.disable()  # a finalizer would swallow the interrupt
