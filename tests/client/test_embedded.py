@@ -18,7 +18,7 @@ from stretto.testing import EmbeddedCluster
 WITHOUT_LINUX = """
 import os, select, socket, sys, time
 del time.CLOCK_BOOTTIME, select.epoll, select.EPOLLIN, os.fdatasync, socket.TCP_USER_TIMEOUT, socket.TCP_INFO, socket.TCP_KEEPIDLE
-del sys.modules["selectors"]
+sys.modules.pop("selectors", None)
 
 import asyncio, stretto, stretto.testing
 from stretto.batteries import Locks, hold
