@@ -1,5 +1,6 @@
 """What clusters of earlier commits have on disk opens whole, and goes on. The code of those commits made the archives, by `old_data.py`."""
 
+import re
 import shutil
 import tomllib
 from contextlib import ExitStack, contextmanager, suppress
@@ -57,6 +58,13 @@ def started(folder, restore=False):
             yield client
     finally:
         cluster.stop()
+
+
+def accept_new_python(folder, monkeypatch):
+    """Release 0.5 has recorded a log under Python 3.11, and nothing that checks its replay. Take the step that the refusal names."""
+    with pytest.raises(stretto.StrettoError, match=r"previously Python 3\.11") as refusal, started(folder):
+        pass
+    monkeypatch.setenv(*re.search(r"(STRETTO_ACCEPT_EDIT)=(\w+)", str(refusal.value)).groups())
 
 
 @pytest.mark.thorough
@@ -143,8 +151,11 @@ def test_a_service_has_what_its_containers_held(archive, tmp_path):
 
 @pytest.mark.thorough
 @recordings("shop")
-def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_order(archive, tmp_path):
-    for restore in sources(unpacked(archive, tmp_path)):
+def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_order(archive, tmp_path, monkeypatch):
+    unpacked(archive, tmp_path)
+    if archive.startswith("af12ce3b"):
+        accept_new_python(tmp_path, monkeypatch)
+    for restore in sources(tmp_path):
         with started(tmp_path, restore) as client:
             shop = client.service(old_shop.Shop)
             assert repr(shop.all()) == (tmp_path / "answers").read_text()
@@ -153,8 +164,11 @@ def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_or
 
 @pytest.mark.thorough
 @recordings("timers")
-def test_timers_and_normalized_records_are_kept_and_timers_fire(archive, tmp_path):
-    for restore in sources(unpacked(archive, tmp_path)):
+def test_timers_and_normalized_records_are_kept_and_timers_fire(archive, tmp_path, monkeypatch):
+    unpacked(archive, tmp_path)
+    if archive.startswith("af12ce3b"):
+        accept_new_python(tmp_path, monkeypatch)
+    for restore in sources(tmp_path):
         with started(tmp_path, restore) as client:
             seats = client.service(old_timers.Seats)
             assert repr(seats.all()) == (tmp_path / "answers").read_text()
