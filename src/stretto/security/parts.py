@@ -1,4 +1,4 @@
-"""A message of a few kilobytes travels as several datagrams, its *parts*. That costs half the CPU time of a stream.
+"""A message of a few kilobytes travels as several datagrams, its *parts*. That costs less CPU time than a stream.
 
     offset  bytes  field
     0       2      magic, "Sq"
