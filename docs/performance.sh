@@ -14,58 +14,58 @@ run() {
     stretto "$@" || status=1
 }
 
-eight=(--workers 8 --rate 400 --pairs 6)
-writes=("${eight[@]}" --calls put)
-peers=multipaxos,redis-wait,etcd
-others=multipaxos-unbatched,redis-wait,etcd
-run bench "${eight[@]}" --network zones --delay-ms 1 --durability disk --calls mix:90 --warm-up 1 --seconds 2 \
-    --systems unicast-keys,$peers
-run bench "${eight[@]}" --delay-ms 1
-stretto bench "${writes[@]}" --delay-ms 0,0.25,1,2 --durability disk --pairs 3 --systems keys,unicast-keys,$peers,echo --json | tee "$delays"
-python pictures/latency.py "$delays" pictures/latency.svg || status=1
-run bench --workers 1 --pairs 6 --calls put --delay-ms 1 --systems stretto,$others
-run bench "${writes[@]}" --pairs 3 --systems stretto,$others
-run bench "${writes[@]}" --delay-ms 1 --durability disk --systems keys,$peers
-run bench "${writes[@]}" --network one-far --delay-ms 2 --systems stretto,multipaxos-unbatched
-run bench "${writes[@]}" --network plain,topology_aware,serialised --pairs 4 --systems stretto,speculative --json
-python ../tests/everyday/round_trips.py --keys || status=1
-run bench "${eight[@]}" --delay-ms 1 --durability disk --calls mix:90 --value-bytes 4000 --seconds 1 --systems keys,$peers
-run bench "${eight[@]}" --delay-ms 0.25 --calls mix:90 --degrade pauses --seconds 3 --systems stretto,$peers
-
-slow_disks=(--workers 32 --durability disk --degrade slow_disks --warm-up 1 --pairs 4)
-mix=("${slow_disks[@]}" --calls mix:90 --rate 2000 --seconds 2)
-run bench "${mix[@]}" --network plain --delay-ms 0.1 --systems unicast-keys,multipaxos,redis-wait
-run bench "${mix[@]}" --network plain --delay-ms 0.1 --systems unicast,multipaxos,redis-wait
-run bench "${mix[@]}" --network zones --delay-ms 0.5 --systems unicast,multipaxos,redis-wait
-run bench "${slow_disks[@]}" --calls put --value-bytes 2000 --seconds 1 --network zones --delay-ms 0.5 \
-    --systems unicast,multipaxos,redis-wait
+measure() {
+    echo "\$ python tests/$*"
+    python "../tests/$1" "${@:2}" || status=1
+}
 
 run reproduce --quick --only measured --out "$results"
 python pictures/throughput.py "$results" pictures/throughput.png || status=1
 
-run bench --workers 1,4,16,48 --systems stretto,redis-wait,redis
-run bench --workers 1,16 --systems stretto,multipaxos,unicast,keys
-run bench --workers 1,16 --systems keys,redis-wait,etcd --durability disk
-run bench --workers 1,16,64:tasks --systems stretto --calls put,get
-run bench --workers 1,64 --systems http,etcd-http --durability disk
-run redis bench --requests 20000 --keys 10000 --program "node ../tests/redis/node/speed.js"
-run bench --workload locks --sessions 64 --seconds 2
-run bench --workload queues --sessions 64 --seconds 2
-run bench --workload retwis --seconds 2 --zipf 0.5 --zipf 0.9
-run bench --operation kv --sessions 1 --rate 10
+bench=(bench --durability disk)
+light=("${bench[@]}" --workers 8 --warm-up 1 --seconds 2 --pairs 3)
+cloud=(--calls mix:70 --degrade slow_disks --network plain --delay-ms 0.1)
+without_etcd=unicast-keys,multipaxos,redis-wait
+all=$without_etcd,etcd
 
-short=(--sessions 64 --seconds 1 --repeat 3)
-for signal in kill term stop; do
-    run bench "${short[@]}" --kill leader --signal $signal
+for _ in 1 2 3; do  # the README's rows
+    run "${light[@]}" --rate 250 "${cloud[@]}" --systems $without_etcd
+    run "${light[@]}" --rate 300 --calls mix:70 --network zones --delay-ms 1 --systems $all
+    run "${light[@]}" --rate 150 --calls put --delay-ms 1 --systems $all
 done
-run bench "${short[@]}" --kill follower --restart --seconds 6
-run bench --degrade slow_disks,cpu_quota --durability disk --sessions 16 --seconds 2
+run "${light[@]}" --workers 16 --rate 700 "${cloud[@]}" --systems $without_etcd
+stretto "${light[@]}" --rate 150 --calls put --delay-ms 0,0.25,1,2 --seconds 1 --systems $all,keys,echo --json | tee "$delays"
+python pictures/latency.py "$delays" pictures/latency.svg || status=1
+run "${light[@]}" --rate 300 --calls put --delay-ms 1 --network plain,topology_aware,serialised --seconds 1 --systems keys,speculative --json
+run "${light[@]}" --rate 150 --calls mix:70 --delay-ms 1 --value-bytes 4000 --systems $all
+run "${light[@]}" --rate 300 --calls mix:70 --delay-ms 0.25 --degrade pauses --systems $all
+measure everyday/round_trips.py --keys
 
-run bench --overload memory,disk,redis,spike,greedy,large,waiters --plot pictures/goodput.png
+run "${bench[@]}" --workers 1,16,64:tasks --calls put,mix:90 --pairs 6 --systems $all
+run "${bench[@]}" --workers 1,16 --pairs 6 --systems unicast-keys,unicast,keys
+run "${bench[@]}" --workers 1,64 --pairs 6 --systems http,etcd-http
 
-run bench --items 100000 --items 1000000 --seconds 3
-python ../tests/scale/measure.py 5000000 || status=1
+export STRETTO_KEYS=$results/keyring  # for the measurements that have no --systems
+stretto keys new "$STRETTO_KEYS" >/dev/null || exit
+run redis bench --durability disk --requests 20000 --keys 10000 --program "node ../tests/redis/node/speed.js"
+run "${bench[@]}" --workload locks --sessions 64 --seconds 2
+run "${bench[@]}" --workload queues --sessions 64 --seconds 2
+run "${bench[@]}" --workload retwis --seconds 2 --zipf 0.5 --zipf 0.9
+run "${bench[@]}" --operation kv --sessions 1 --rate 10
+
+short=("${bench[@]}" --sessions 64 --seconds 1 --repeat 3)
+for signal in kill term stop; do
+    run "${short[@]}" --kill leader --signal $signal
+done
+run "${short[@]}" --kill follower --restart --seconds 6
+run "${bench[@]}" --degrade slow_disks,cpu_quota --sessions 16 --seconds 2
+
+run bench --overload disk,redis,spike,greedy,large,waiters --plot pictures/goodput.png
+
+run "${bench[@]}" --items 100000 --items 1000000 --seconds 3
+unset STRETTO_KEYS
+measure scale/measure.py 5000000
 run bench --values
-python ../tests/scale/order_cost.py || status=1
-python ../tests/scale/rise.py || status=1
+measure scale/order_cost.py
+measure scale/rise.py
 exit $status

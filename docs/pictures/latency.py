@@ -1,7 +1,7 @@
 """Draws the median latency of a write against the network's delay, from a benchmark with one load, one network and several delays:
 
-    stretto bench --workers 8 --rate 400 --calls put --delay-ms 0,0.25,1,2 --durability disk \\
-        --systems keys,unicast-keys,multipaxos,redis-wait,etcd,echo --json > delays.json
+    stretto bench --workers 8 --rate 150 --calls put --delay-ms 0,0.25,1,2 --durability disk \\
+        --systems unicast-keys,keys,multipaxos,redis-wait,etcd,echo --json > delays.json
     python docs/pictures/latency.py delays.json docs/pictures/latency.svg
 
 The background is opaque, so that one file serves light and dark pages.
@@ -18,6 +18,7 @@ from matplotlib import rc_context
 from matplotlib.figure import Figure
 
 INK, GREY, FAINT, PAPER = "#1f2933", "#616e7c", "#e4e7eb", "#fcfcfd"
+DEFAULTS = "unicast-keys"
 SYSTEMS = {
     "etcd": ("etcd", "#7445b8", "^-"),
     "multipaxos": ("Paxos, batched", "#a35f00", "s--"),
@@ -25,8 +26,8 @@ SYSTEMS = {
     "redis-wait": ("Redis with WAIT 1", "#c22f2f", "D-"),
     "echo": ("a bare round trip", GREY, ":"),
     "speculative": ("Speculative Paxos", "#1f7a4d", "v-"),
-    "unicast-keys": ("Stretto without multicast", "#3d93c9", "o--"),
-    "keys": ("Stretto", "#1d56a5", "o-"),
+    "keys": ("Stretto with multicast", "#3d93c9", "o--"),
+    DEFAULTS: ("Stretto", "#1d56a5", "o-"),
 }
 """The label, colour and line format of each system, from back to front."""
 
@@ -52,13 +53,13 @@ def draw(result: dict[str, Any], file: Path) -> None:
     figure.text(0.02, 0.86, f"Three server processes across emulated links. Clients: {result['rows'][0]['load']}{rate}.", color=GREY)
     for system, line in lines.items():
         _, colour, form = SYSTEMS[system]
-        axes.plot(delays, list(line.values()), form, color=colour, linewidth=2.6 if system == "keys" else 1.4, markersize=4.5)
+        axes.plot(delays, list(line.values()), form, color=colour, linewidth=2.6 if system == DEFAULTS else 1.4, markersize=4.5)
     axes.set(ylim=(0, None), xmargin=0.015)
     height, spacing = 0.0, axes.get_ylim()[1] * 0.06
     for end, system in sorted((line[delays[-1]], system) for system, line in lines.items()):
         label, colour, _ = SYSTEMS[system]
         height = max(end - spacing / 2, height + spacing)
-        axes.text(delays[-1] * 1.03, height, label, color=colour, va="center", weight="bold" if system == "keys" else "normal")
+        axes.text(delays[-1] * 1.03, height, label, color=colour, va="center", weight="bold" if system == DEFAULTS else "normal")
     axes.set_xticks(delays, [f"{delay:g}" for delay in delays])
     axes.set_xlabel("one-way delay on the longest path, ms", color=GREY)
     axes.tick_params(length=0, colors=GREY, pad=6)
