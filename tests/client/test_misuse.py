@@ -6,8 +6,6 @@ import enum
 import pickle
 import subprocess
 import sys
-from contextlib import nullcontext
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -176,10 +174,3 @@ def test_replica_refuses_a_service_that_applies_monkey_patches(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert "importing green:KeyValueStore applies the monkey patches" in done.stderr
-
-
-@pytest.mark.parametrize(("has_threads", "worker", "is_refused"), [(0, 0, True), (1, 0, False), (0, 1, False)])
-def test_only_a_uwsgi_master_without_threads_refuses_a_connection(monkeypatch, has_threads, worker, is_refused):
-    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(has_threads=has_threads, worker_id=lambda: worker))
-    with pytest.raises(stretto.ConfigurationError, match="--enable-threads") if is_refused else nullcontext():
-        stretto.connect(local_config(1, protocol="adaptive")).close()

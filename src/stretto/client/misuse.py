@@ -29,25 +29,12 @@ def lacks_native_io() -> bool:
 
 def refuse_green_threads(*, needs_thread: bool = True) -> None:
     """Raise ConfigurationError if a native connection would lack epoll, or a real thread to wait in it."""
-    if needs_thread:
-        _refuse_uwsgi_master()
-        fails = lacks_native_io()
-    else:  # in the program's own event loop, only this import needs epoll
-        fails = not hasattr(select, "epoll") and "stretto.runtime.system.loop" not in sys.modules
-    if fails:
+    # In the program's own event loop, only this import needs epoll.
+    import_fails = not hasattr(select, "epoll") and "stretto.runtime.system.loop" not in sys.modules
+    if import_fails or (needs_thread and lacks_native_io()):
         raise ConfigurationError(
             "a native connection does not work under the monkey patches of gevent or eventlet; use the HTTP gateway:"
             " run `stretto gateway`, and connect to its URL, http://HOST:PORT"
-        )
-
-
-def _refuse_uwsgi_master() -> None:
-    """Without threads, the master never releases the GIL. A worker that it forks while a thread waits for the GIL hangs."""
-    uwsgi: Any = sys.modules.get("uwsgi")
-    if not getattr(uwsgi, "has_threads", True) and uwsgi.worker_id() == 0:
-        raise ConfigurationError(
-            "a connection in uWSGI's master would hang its workers, since threads are off; start uWSGI with --enable-threads, or connect"
-            " at the first request"
         )
 
 
