@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec.structs import replace
 
@@ -23,13 +22,16 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.platforms import check_native_support
 from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
+lazy from stretto.client.async_seeded import AsyncSeededConnection
+lazy from stretto.client.embedded.cluster import EmbeddedCluster
+lazy from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
+lazy from stretto.client.http.asynchronous import AsyncHttpConnection
+lazy from stretto.client.http.blocking import HttpConnection
+lazy from stretto.client.http.endpoint import Endpoint
+lazy from stretto.client.seed_thread import UrlOptions
+lazy from stretto.client.seeded import SeededConnection
 
-if TYPE_CHECKING:
-    from stretto.client.embedded.cluster import EmbeddedCluster
-    from stretto.client.http.blocking import HttpConnection
-    from stretto.client.seed_thread import UrlOptions
-
-    Target: TypeAlias = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
+type Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
 
 _REMOTE = ClusterConfig, str, os.PathLike
 
@@ -54,8 +56,6 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     if config is None:
         config = _from_environment()
     if not isinstance(config, _REMOTE):
-        from stretto.client.embedded.connections import EmbeddedConnection
-
         embedded = _embedded(config, request_timeout_ms)
         cluster = Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
         return with_codec(cluster, embedded.replica.inspector.codec)
@@ -64,8 +64,6 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     check_native_support()
     refuse_green_threads()
     if isinstance(config, str) and is_url(config):
-        from stretto.client.seeded import SeededConnection
-
         return Cluster.over(SeededConnection(_url_options(config, request_timeout_ms, keys)))
     return Cluster(*_native_arguments(config, keys), request_timeout_ms)
 
@@ -79,20 +77,14 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
     if config is None:
         config = _from_environment()
     if not isinstance(config, _REMOTE):
-        from stretto.client.embedded.connections import AsyncEmbeddedConnection
-
         embedded = _embedded(config, request_timeout_ms)
         cluster = AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
         return with_codec(cluster, embedded.replica.inspector.codec)
     if (gateway := _gateway(config, request_timeout_ms, keys)) is not None:
-        from stretto.client.http.asynchronous import AsyncHttpConnection
-
         return AsyncCluster.over(partial(AsyncHttpConnection, gateway))
     check_native_support()
     refuse_green_threads(needs_thread=False)
     if isinstance(config, str) and is_url(config):
-        from stretto.client.async_seeded import AsyncSeededConnection
-
         return AsyncCluster.over(partial(AsyncSeededConnection, _url_options(config, request_timeout_ms, keys)))
     return AsyncCluster(*_native_arguments(config, keys), request_timeout_ms)
 
@@ -109,23 +101,16 @@ def _gateway(target: Target, request_timeout_ms: float | None, keys: str | Path 
         return None
     if keys:
         raise ConfigurationError("an HTTP gateway takes no key file; leave out keys=, and put its user and password in the URL")
-    from stretto.client.http.blocking import HttpConnection
-    from stretto.client.http.endpoint import Endpoint
-
     return HttpConnection(Endpoint(target.strip()), request_timeout_ms)
 
 
 def _url_options(url: str, request_timeout_ms: float | None, keys: str | Path | None) -> UrlOptions:
-    from stretto.client.seed_thread import UrlOptions
-
     for name in catalog.protocol_names():  # an import in the seeds' thread would hang a child that is forked meanwhile
         catalog.protocol(name)
     return UrlOptions(parse_url(url), catalog.protocol_for, request_timeout_ms, keys)
 
 
 def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float | None) -> EmbeddedCluster:
-    from stretto.client.embedded.cluster import EmbeddedCluster
-
     if request_timeout_ms is not None:
         timeout_in_ns(request_timeout_ms)  # has no effect here, but a test should reject what production rejects
     return target if isinstance(target, EmbeddedCluster) else EmbeddedCluster(target)
