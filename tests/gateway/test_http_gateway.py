@@ -374,6 +374,33 @@ def test_green_threads_wait_over_tls(config, tmp_path, monkeypatch, tls_options,
         assert program.communicate(timeout=120) == ("14\n", "")
 
 
+OTHER_TLS_PROGRAM = """
+import http.client, sys, time, stretto
+own = http.client.HTTPSConnection("127.0.0.1", int(sys.argv[2]))
+own.request("GET", "/livez")
+own.getresponse().read()
+with stretto.connect(sys.argv[1], request_timeout_ms=60_000) as cluster:
+    cluster.subscribe().close()
+    time.sleep(0.1)  # the subscription's green thread fails now
+    own.sock.settimeout(0.01)
+    try:
+        own.sock.recv(1)
+    except OSError as error:
+        print(type(error).__name__)
+"""
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", ["gevent", "eventlet"])
+def test_a_closed_subscription_breaks_no_tls_connection_of_other_green_threads(
+    config, tmp_path, monkeypatch, tls_options, start_python, name
+):
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "certificate"))
+    with running_gateway(config, tmp_path, *tls_options) as gateway:
+        program = start_python("-Wignore", "-c", PRELUDES[name] + OTHER_TLS_PROGRAM, gateway.url, str(gateway.port))
+        assert program.communicate(timeout=120) == ("TimeoutError\n", "")
+
+
 @pytest.mark.thorough
 def test_stale_read_reaches_an_observer(config, gateway, start_stretto, tmp_path):
     (tmp_path / "cluster.toml").write_text(config.to_toml())

@@ -75,6 +75,16 @@ class Endpoint:
                 plain.settimeout(max(deadline_s - monotonic(), 0.001))
                 connection.sock = self._tls.wrap_socket(plain, server_hostname=self._host)
         except BaseException:
-            connection.close()
+            self.disconnect(connection)
             raise
         return connection
+
+    def disconnect(self, connection: HTTPConnection) -> None:
+        """Close a connection. If it has failed, call this in the same thread, before any other use of TLS.
+
+        CPython leaves a failed system call in OpenSSL's error queue (gh-148594). The thread's other TLS connections then fail with
+        that error, and under gevent or eventlet those are all of the program's. Creating a TLS object empties the queue.
+        """
+        if self._tls is not None:
+            self._tls.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname=self._host)
+        connection.close()

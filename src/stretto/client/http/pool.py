@@ -85,7 +85,7 @@ class Channel:
     def close(self) -> None:
         if self._response is not None:
             self._response.close()
-        self._http.close()
+        self._endpoint.disconnect(self._http)
 
 
 class Pool:
