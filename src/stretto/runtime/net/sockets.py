@@ -113,7 +113,16 @@ def open_member_sockets(config: ClusterConfig, address: int, file: Path | None =
     return _open_member_sockets(config, address, _looked_up(Names(config, file, address), (address,)))
 
 
-def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> NodeSockets:
+def check_member_sockets(config: ClusterConfig, address: int, file: Path | None = None) -> None:
+    """Raise ConfigurationError if `open_member_sockets` would.
+
+    A peer's exit detector takes a port that stops listening for the exit of its member. So this only binds the port.
+    """
+    check_address(config, address)
+    _open_member_sockets(config, address, _looked_up(Names(config, file, address), (address,)), listens=False).close()
+
+
+def _open_member_sockets(config: ClusterConfig, address: int, names: Names, *, listens: bool = True) -> NodeSockets:
     key = config.name_of(address)
     host, port = endpoint_of(_own_endpoint(config, address, names))
     opened: list[socket.socket] = []
@@ -123,7 +132,8 @@ def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> N
         _bind_member(datagrams, host, port, key)
         _bind_member(streams, host, port, key)
         _check_keys(config, host)
-        streams.listen(_BACKLOG)
+        if listens:
+            streams.listen(_BACKLOG)
         group = None
         if config.multicast is not None:
             _send_multicast_from(datagrams, config.multicast, host)
