@@ -17,7 +17,7 @@ import pytest
 
 import stretto
 from stretto.apps.kv import KeyValueStore
-from stretto.core.config import Limits
+from stretto.core.config import HistorySettings, Limits
 from support.configurations import with_keys
 from support.hosting import local_config
 
@@ -84,7 +84,9 @@ def memory_in_use():
 def test_a_million_calls_leak_nothing(processes, tmp_path):
     """A blocking caller with keys and replicas on disk use every extension. One leaked object in 200 calls would show."""
     random, reports = Random(1), multiprocessing.SimpleQueue()
-    config = with_keys(local_config(3, protocol="adaptive", durability="disk", limits=Limits(checkpoint_operations=200)), tmp_path)
+    limits = Limits(checkpoint_operations=200)
+    history = HistorySettings(max_bytes=1_000_000)  # a replica lists its snapshots in memory, so the warm-up must fill the history
+    config = with_keys(local_config(3, protocol="adaptive", durability="disk", limits=limits, history=history), tmp_path)
     replicas = processes(config, lambda: signal.signal(signal.SIGURG, lambda *_: reports.put(memory_in_use()))).children
 
     def call(count):
