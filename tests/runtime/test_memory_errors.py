@@ -30,7 +30,7 @@ TESTS = (
     "runtime/host/test_io_loop.py",
     "runtime/host/test_slow_syncs.py",
     "security/test_frames.py",
-    "services/test_write_digest.py",
+    "services/changes/test_write_digest.py",
 )
 
 

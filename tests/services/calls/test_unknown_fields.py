@@ -14,8 +14,8 @@ from stretto import Cell, NotActive, Service, combine, operation
 from stretto.client.calls import Calls
 from stretto.core.cluster_version import Since
 from stretto.core.state_machine import FAILURE, encode
+from stretto.services.calls.stamps import Stamper
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
-from stretto.services.stamps import Stamper
 
 LACKING = "(?i)the replicas lack the field 'quantity' of Order in an argument of place.*restart them"
 

@@ -1,5 +1,5 @@
-/* The twins of `changes` and `sum_of` in stretto.services.write_digest. */
-#include "../replication/_objects.h"
+/* The twins of `changes` and `sum_of` in stretto.services.changes.write_digest. */
+#include "../../replication/_objects.h"
 
 #include <stdint.h>
 
@@ -306,7 +306,7 @@ PyMODINIT_FUNC
 PyInit__write_digest(void)
 {
     static PyMethodDef methods[] = {{"changes", changes, METH_VARARGS, NULL}, {"sum_of", sum_of, METH_VARARGS, NULL}, {0}};
-    static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.services._write_digest", .m_size = -1,
+    static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.services.changes._write_digest", .m_size = -1,
                                             .m_methods = methods};
     static PyObject *list_type;
 
@@ -318,7 +318,7 @@ PyInit__write_digest(void)
     if (!(import("stretto.core.state_machine", "encode", &encode) && import("zlib", "crc32", &zlib_crc32) &&
           import("msgspec", "Raw", &raw_type) && import("builtins", "setattr", &set_value) &&
           import_number("stretto.core.write_digest", "DIGEST_MASK", &digest_mask) &&
-          import("stretto.services.write_digest", "stored_bytes", &stored_bytes) && import("stretto.services.write_digest", "_END", &end) &&
+          import("stretto.services.changes.write_digest", "stored_bytes", &stored_bytes) && import("stretto.services.changes.write_digest", "_END", &end) &&
           import(CONTAINERS, "_overwrite", &overwrite_key) && import(CONTAINERS, "insert", &insert_key) &&
           import(CONTAINERS, "_remove", &remove_key) && import(CONTAINERS, "_set_item", &set_item) &&
           import(CONTAINERS, "_insert_item", &insert_item) && import(CONTAINERS, "_remove_item", &remove_item) &&

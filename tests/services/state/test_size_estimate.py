@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from stretto import Cell, List, Map, SortedMap, SortedSet
-from stretto.services.sharded_dict import LARGE
-from stretto.services.sizes import SizeEstimate
+from stretto.services.state.sharded_dict import LARGE
+from stretto.services.state.sizes import SizeEstimate
 
 VALUES = [bytes([number]) * 10_000 for number in range(100)]
 

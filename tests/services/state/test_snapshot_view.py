@@ -7,9 +7,10 @@ import msgspec
 import pytest
 
 from stretto.core.state_machine import Copy, CopyRefill, LargeMachine, NullMachine, past_of, refill_of
-from stretto.services import containers, sharded_dict
+from stretto.services import containers
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
+from stretto.services.state import sharded_dict
 
 
 class Shelf(Service):
@@ -111,8 +112,8 @@ def test_chunks_that_are_read_in_steps_are_the_same(seed, monkeypatch):
         change(machine, random)
     rooms, found = (25, 150, 10_000), []
     for step in (1 << 30, 2):
-        monkeypatch.setattr("stretto.services.snapshot_view._AT_ONCE", min(step, 64))
-        monkeypatch.setattr("stretto.services.snapshot_view._STEP", step)
+        monkeypatch.setattr("stretto.services.state.snapshot_view._AT_ONCE", min(step, 64))
+        monkeypatch.setattr("stretto.services.state.snapshot_view._STEP", step)
         past, cursors, chunks, waits = machine.past(), dict.fromkeys(rooms, b""), {room: [] for room in rooms}, 0
         while cursors:
             if step == 2:

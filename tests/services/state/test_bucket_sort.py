@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from stretto.services import sorted_keys
-from stretto.services.sorted_keys import BucketSort
+from stretto.services.state import sorted_keys
+from stretto.services.state.sorted_keys import BucketSort
 
 COUNT = 4_000
 

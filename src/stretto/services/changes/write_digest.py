@@ -79,12 +79,12 @@ def _hash(seed: int, key: Any, value: Any) -> int:
 
 
 def sum_of(seed: int, pairs: Iterable[tuple[Any, Any]]) -> int:
-    """The sum of the hashes of these keys and values. Twin in C: `sum_of` in `services/_write_digest.c`."""
+    """The sum of the hashes of these keys and values. Twin in C: `sum_of` in `services/changes/_write_digest.c`."""
     return sum(_hash(seed, key, value) for key, value in pairs) & DIGEST_MASK
 
 
 def changes(covered: Sequence[Covered], entries: Sequence[Sequence[Undo]]) -> list[int]:
-    """See `WriteDigester`. Twin in C: `changes` in `services/_write_digest.c`."""
+    """See `WriteDigester`. Twin in C: `changes` in `services/changes/_write_digest.c`."""
     rewind = _Rewind(covered)
     try:
         found = [sum(rewind.take(step) for undo in reversed(undos) for step in undo) & DIGEST_MASK for undos in reversed(entries)]
@@ -153,7 +153,7 @@ if TYPE_CHECKING:
     _changes, _sum_of = changes, sum_of
 else:
     try:
-        from stretto.services._write_digest import changes as _changes
-        from stretto.services._write_digest import sum_of as _sum_of
+        from stretto.services.changes._write_digest import changes as _changes
+        from stretto.services.changes._write_digest import sum_of as _sum_of
     except ImportError:
         _changes, _sum_of = changes, sum_of

@@ -19,7 +19,8 @@ from stretto.batteries.locks import Locks
 from stretto.batteries.records import Records
 from stretto.core.state_machine import FAILURE
 from stretto.core.write_digest import DIGEST_MASK
-from stretto.services import containers, write_digest
+from stretto.services import containers
+from stretto.services.changes import write_digest
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 
 

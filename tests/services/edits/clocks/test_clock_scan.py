@@ -7,7 +7,7 @@ from textwrap import indent
 import pytest
 
 import stretto
-from stretto.services.edits import clock_scan
+from stretto.services.edits.clocks import clock_scan
 from stretto.services.instance import ServiceInstance
 from stretto.testing import check_service, local
 from support.edited_services import BOOKINGS
@@ -334,7 +334,7 @@ def test_a_service_without_its_source_file_has_no_warning(sources):
 
 
 def test_the_examples_get_no_warning(sources):
-    examples = Path(__file__).parents[3] / "examples"
+    examples = Path(__file__).parents[4] / "examples"
     texts = {file: file.read_text(encoding="utf-8") for file in examples.rglob("*.py")}
     services = [(text, name) for text in texts.values() for name in re.findall(r"^class (\w+)\(.*Service\)", text, re.MULTILINE)]
     assert services

@@ -1,0 +1,1 @@
+"""What a call has changed in the containers, read from its undo steps."""
