@@ -1,4 +1,4 @@
-"""Startup, state transfer, log compaction, and the detection of lost or diverging state.
+"""Startup, state transfer, and the detection of lost state.
 
 A replica that may have lost state does not vote before it has recovered from its peers.
 """

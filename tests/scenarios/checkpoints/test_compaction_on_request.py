@@ -8,8 +8,8 @@ from stretto.core.node import COMPACT_NOW
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.multipaxos import MULTIPAXOS
+from stretto.replication.checkpoints import checkpoint_reader
 from stretto.replication.messages import CONFIGURATION, Request, StoredChunk
-from stretto.replication.recovery import checkpoint_reader
 from stretto.replication.rsm.checkpoint import Arrival
 from stretto.testing.stage import Stage
 

@@ -144,7 +144,7 @@ def test_a_harmless_edit_rolls_without_any_comparison(sources):
 
 
 def test_the_first_differing_call_is_found_in_several_rounds(sources, monkeypatch):
-    monkeypatch.setattr("stretto.replication.recovery.write_comparison._STEPS", 2)
+    monkeypatch.setattr("stretto.replication.comparison.write_comparison._STEPS", 2)
     cluster = Cluster(sources)
     cluster.stop(2)
     for method in ["forget"] * 10 + ["pay"] + ["forget"] * 10:
@@ -359,7 +359,7 @@ def test_a_copy_and_its_source_outvote_a_replica_but_do_not_stop_it(sources):
 
 
 def test_replays_that_contradict_their_own_digests_have_no_vote(sources, monkeypatch):
-    monkeypatch.setattr("stretto.replication.recovery.edit_check.EditCheck.enter_view", lambda _: None)  # the data is of release 0.8
+    monkeypatch.setattr("stretto.replication.edits.edit_check.EditCheck.enter_view", lambda _: None)  # the data is of release 0.8
     cluster = Cluster(sources, source=WITH_CLOCK, checkpoint_operations=8)
     for index in (1, 2):
         cluster.crash(index)

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from stretto.core.state_machine import encode
+from stretto.replication.edits.replay_check import ReplayCheck
 from stretto.replication.records import Outcome
-from stretto.replication.recovery.replay_check import ReplayCheck
 
 
 def test_the_refusal_names_every_method_that_may_have_differed():

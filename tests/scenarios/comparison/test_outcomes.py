@@ -14,8 +14,8 @@ from stretto.core.errors import StrettoError
 from stretto.core.node import Client
 from stretto.core.state_machine import FAILURE, Copy, Undo, comparable
 from stretto.protocols.adaptive import ADAPTIVE
+from stretto.replication.comparison.divergence import independent_votes
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Commit, CompareOutcomes, Heartbeat, Outcomes, Request, StateDigest
-from stretto.replication.recovery.divergence import independent_votes
 from stretto.replication.replica import Replica
 from stretto.runtime.admin.health import completes_calls, is_whole, warned
 from stretto.testing.stage import InFlight, Stage

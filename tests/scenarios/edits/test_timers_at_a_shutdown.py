@@ -3,7 +3,7 @@
 import pytest
 
 from stretto.core.node import Ended
-from stretto.replication.recovery.edit_check import MAX_LEAVING_NS
+from stretto.replication.edits.edit_check import MAX_LEAVING_NS
 from support.timed_cluster import SECOND, Cluster
 
 

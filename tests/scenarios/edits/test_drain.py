@@ -8,9 +8,9 @@ import pytest
 from stretto import catalog
 from stretto.core.cluster_version import Since
 from stretto.core.node import Ended
+from stretto.replication.edits.drain import LINGER_NS, MAX_DRAIN_NS
+from stretto.replication.edits.edit_check import MAX_LEAVING_NS
 from stretto.replication.gate import Intake
-from stretto.replication.recovery.drain import LINGER_NS, MAX_DRAIN_NS
-from stretto.replication.recovery.edit_check import MAX_LEAVING_NS
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, WITH_FEE

@@ -5,9 +5,9 @@ import pytest
 from stretto import catalog
 from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.protocol import Start
+from stretto.replication.edits.signature_check import describe_difference
 from stretto.replication.group import Status
 from stretto.replication.messages import GetWritten, Request, WrittenReply
-from stretto.replication.recovery.signature_check import describe_difference
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Stage
 from support.edited_records import source_of, with_field

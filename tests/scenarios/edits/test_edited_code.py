@@ -6,8 +6,8 @@ import pytest
 from stretto import catalog
 from stretto.core.config import Limits
 from stretto.core.user_code import LossyEdit
+from stretto.replication.edits.signature_check import SignatureCheck
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, StoredChunk
-from stretto.replication.recovery.signature_check import SignatureCheck
 from stretto.replication.rsm.layout_check import refusing_losses
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Stage

@@ -7,9 +7,9 @@ from acting import MS
 from stretto import Map, Service, operation
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.replication.checkpoints import reclaim
 from stretto.replication.messages import GetResult
 from stretto.replication.reads import large_results
-from stretto.replication.recovery import reclaim
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
 

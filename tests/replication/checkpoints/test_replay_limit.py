@@ -12,8 +12,8 @@ from stretto.lab.simulation.load import OpenLoop
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
+from stretto.replication.checkpoints import checkpoint_reader
 from stretto.replication.messages import Request
-from stretto.replication.recovery import checkpoint_reader
 
 pytestmark = pytest.mark.thorough
 
