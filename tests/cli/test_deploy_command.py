@@ -205,7 +205,7 @@ def test_bad_edits_are_refused_while_the_old_code_serves(project, monkeypatch):
         bulky = SHOP.replace("fee: int = 0", "fee: int = 0\n    terms: str = 'x' * 500_000")
         assert "MB more memory, and replica 0 has 0 MB to spare" in project.deploy(bulky, "--break-clients", status=1)
     with monkeypatch.context() as patch:
-        patch.setattr("stretto.cli.rehearsal._LOADS_IN_PAUSE", 1e9)
+        patch.setattr("stretto.maintenance.rehearsal._LOADS_IN_PAUSE", 1e9)
         assert "warning: calls time out after" in project.deploy(DEARER, "--check")
     assert "no majority" in project.deploy(DEARER, "--without 0", status=2)
     project.run("keys client app")

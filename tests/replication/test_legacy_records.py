@@ -8,11 +8,11 @@ from msgspec.msgpack import decode, encode
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
 from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
+from stretto.maintenance.survivors import Survivor, best, log_of
 from stretto.replication.group import cluster_id_of
 from stretto.replication.legacy_records import FirstCheckpoint, FirstCluster, FirstKnown, FirstRequest, FirstStartView, converted
 from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
-from stretto.replication.recovery.rescue import Survivor, best, log_of
 from stretto.replication.rsm.checkpoint import Piece
 from stretto.replication.rsm.log import chain
 from stretto.replication.rsm.sessions import session_name

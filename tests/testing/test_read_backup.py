@@ -6,8 +6,8 @@ import pydantic
 import pytest
 
 from stretto import Cell, ConfigurationError, List, Map, OperationFailed, Service, SortedSet, operation
-from stretto.cli.backup import backup_for
 from stretto.cli.main import run
+from stretto.maintenance.restore import backup_for
 from stretto.replication.messages import CONFIGURATION, Configuration, Request
 from stretto.replication.records import Committed
 from stretto.replication.rsm.config_entries import encode_configuration

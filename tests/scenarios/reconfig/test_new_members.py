@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
-from stretto.cli.log import last_entered
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
+from stretto.maintenance.positions import last_entered
 from stretto.replication.messages import (
     SEVERAL,
     CheckpointChunk,

@@ -14,6 +14,7 @@ from stretto.core.incarnations import RANDOM_BITS, carried_over, new_incarnation
 from stretto.core.membership import HostPort, Membership
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
+from stretto.maintenance.survivors import log_of
 from stretto.protocols.adaptive.messages import AdaptiveReply
 from stretto.replication.clients.backup import Copying
 from stretto.replication.group import Status
@@ -36,7 +37,6 @@ from stretto.replication.messages import (
     WrittenReply,
 )
 from stretto.replication.records import EpochBegan
-from stretto.replication.recovery.rescue import log_of
 from stretto.replication.replica import Replica
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.replication.views.config_barrier import needed_to_end, needed_to_stay

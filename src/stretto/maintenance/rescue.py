@@ -9,25 +9,25 @@ lazy from contextlib import suppress
 
 lazy from msgspec.structs import replace
 
-from stretto.cli.copying import copy_state, header_for
-from stretto.cli.data_files import read_directory
-from stretto.cli.log import Entered, Positions, check_epoch_file, last_entered
-from stretto.cli.shared.output import echo, progress_line
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.hosts import address_text
+from stretto.maintenance.copying import copy_state, header_for
+from stretto.maintenance.data_files import check_epoch_file, read_directory
+from stretto.maintenance.positions import Entered, Positions, last_entered
+from stretto.maintenance.reporter import Reporter
 lazy from stretto.catalog import protocol_for
-lazy from stretto.cli.history import check_owner
-lazy from stretto.cli.old_data import current_records, previous_digests
 lazy from stretto.core.config import ClusterConfig, Epoch, Member
 lazy from stretto.core.config_http import host_and_port
 lazy from stretto.core.membership import HostPort
 lazy from stretto.core.node import Message
+lazy from stretto.maintenance.old_data import current_records, previous_digests
+lazy from stretto.maintenance.snapshots import check_owner
+lazy from stretto.maintenance.survivors import Survivor, best, log_of
 lazy from stretto.replication.group import cluster_id_of
 lazy from stretto.replication.legacy_observer import with_cluster_id
 lazy from stretto.replication.legacy_records import is_converted
 lazy from stretto.replication.messages import Request, StoredChunk
 lazy from stretto.replication.records import Committed, EpochBegan, Known, RolledBack, is_outvoted
-lazy from stretto.replication.recovery.rescue import Survivor, best, log_of
 lazy from stretto.replication.recovery.stale_disk import MERELY_OLD
 lazy from stretto.runtime.admin.member_status import decode_status
 lazy from stretto.runtime.admin.metrics import ask, fetch_status, require_admin, status_or_silent
@@ -54,17 +54,17 @@ class Rescued(NamedTuple):
     is_trusted: bool = True
 
 
-def with_last_copies(source: Path) -> list[Path]:
+def with_last_copies(source: Path, reporter: Reporter) -> list[Path]:
     """The survivors that a source stands for. An observer that has not caught up since its start also has what it had before."""
     copies = [each for each in (*last_copies_in(source), source) if observed_cluster_id(each) or lacks_cluster_id(each)]
     earlier = [each for each in copies if observed_cluster_id(each) not in (b"", observed_cluster_id(copies[-1]))]
     for each in earlier:
-        echo(f"warning: left out {each}, which is of an earlier cluster; to rescue it, name it alone", err=True)
+        reporter.warn(f"left out {each}, which is of an earlier cluster; to rescue it, name it alone")
     return [each for each in copies if each not in earlier] or [source]
 
 
 def rescue_best(
-    config: ClusterConfig, sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path, Sequence[bytes]], Rescued]
+    config: ClusterConfig, sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path, Sequence[bytes]], Rescued], reporter: Reporter
 ) -> Rescued:
     """Copy each source by `rescue`, and keep the best copy as `file`. Raises ConfigurationError if their logs cannot be compared.
 
@@ -81,7 +81,7 @@ def rescue_best(
         for number, source in enumerate(sorted(sources, key=lacks_cluster_id)):
             rescued = rescue(source, copy := Path(folder, str(number)), [known for known, _ in logs])
             cluster_id = bytes.fromhex(read_header(copy).life)
-            echo(f"{source}: cluster ID {cluster_id.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            reporter.note(f"{source}: cluster ID {cluster_id.hex()[:8]}, position {rescued.position:,}; {rescued.entered}")
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
             copies.append((source, copy, rescued))
             logs.append((cluster_id, Survivor(view, rescued.committed, rescued.matched, log_of(cluster_id, read_records(copy, types)))))
@@ -89,7 +89,7 @@ def rescue_best(
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
         write(file, read_header(copy), read_records(copy, types))
-    echo(f"the backup has the log of {source}", err=True)
+    reporter.note(f"the backup has the log of {source}")
     return rescued
 
 
@@ -123,7 +123,7 @@ def _reaching(config: ClusterConfig, host_port: HostPort) -> ClusterConfig:
     raise ConfigurationError(f"{address_text(*host_port)} is not a directory, and no replica replies there; the members are {members}")
 
 
-def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Rescued:
+def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path, reporter: Reporter) -> Rescued:
     """Copy the whole state and log of the replica at `host_port` into `file`."""
     require_admin(config, "copy the state")
     asked = _reaching(config, host_port)
@@ -144,7 +144,7 @@ def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Re
         advice = "name its data directory, if it has one" if before.is_observer else advice
         raise StrettoError(f"{who} has no state to copy: its status is {before.status}, at position {position}; {advice}")
     header = header_for(config, bytes.fromhex(before.life), position)
-    with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
+    with BackupWriter(file, header) as writer, reporter.progress("copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
         after = fetch_status(asked, index)
         may_be_redoing = before.busy and before.last_position != after.last_position  # what it has just rolled back
@@ -153,17 +153,17 @@ def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Re
         writer.finish()
     if before.is_observer and not before.has_disk:
         reason = f"the observer at {address_text(*host_port)} has only what it has copied since it started"
-        echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
+        reporter.warn(f"{reason}. If it was a member, its data directory may have more: name a copy of that too")
     if before.is_observer or counts_as_lost or before.precedes_epoch(position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before.committed, 0)
     entered = Entered(before.epoch, before.last_normal_view)
     is_outvoted = before.different_data is not None and before.different_data.is_outvoted
     if is_outvoted:
-        echo(f"stretto: {_LAST_CHOICE}; replica {index}: {_OUTVOTED}", err=True)
+        reporter.note(f"stretto: {_LAST_CHOICE}; replica {index}: {_OUTVOTED}")
     return Rescued(writer.size, position, entered, before.committed, before.matched, not is_outvoted)
 
 
-def rescue_directory(config: ClusterConfig, directory: Path, file: Path, known: Sequence[bytes] = ()) -> Rescued:
+def rescue_directory(config: ClusterConfig, directory: Path, file: Path, reporter: Reporter, known: Sequence[bytes] = ()) -> Rescued:
     """Copy the replicated state in a data directory into `file`. `known`: the cluster IDs of other survivors.
 
     Raises Corrupt if it is damaged, and ConfigurationError if a replica uses it or it belongs to another cluster.
@@ -184,12 +184,12 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path, known: 
     except Corrupt as mark:
         is_trusted = any(reason in mark.reason for reason in MERELY_OLD)
         if not is_trusted:
-            echo(f"stretto: {_LAST_CHOICE}; {mark.file}: {mark.reason}", err=True)
+            reporter.note(f"stretto: {_LAST_CHOICE}; {mark.file}: {mark.reason}")
     records = current_records(files, contents, config)
     check_epoch_file(directory, records)
     if is_trusted and is_outvoted(records):
         is_trusted = False
-        echo(f"stretto: {_LAST_CHOICE}; {directory}: {_OUTVOTED}", err=True)
+        reporter.note(f"stretto: {_LAST_CHOICE}; {directory}: {_OUTVOTED}")
     cluster_ids = [cluster_id_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
     cluster_id = epoch.membership.cluster_id if epoch else cluster_ids[-1] if cluster_ids else observed_cluster_id(directory)
     if not cluster_id and lacks_cluster_id(directory) and Positions().after(records).last:

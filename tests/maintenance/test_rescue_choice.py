@@ -1,7 +1,7 @@
 import pytest
 
+from stretto.maintenance.survivors import Survivor, best, log_of
 from stretto.replication.messages import Request
-from stretto.replication.recovery.rescue import Survivor, best, log_of
 
 
 def survivor(operations):

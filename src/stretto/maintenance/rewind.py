@@ -1,4 +1,4 @@
-"""The work of `stretto backup rewind`."""
+"""Writes the state before a call as a backup."""
 
 import sys
 from contextlib import redirect_stdout
@@ -7,21 +7,21 @@ from pathlib import Path
 from time import monotonic
 
 from stretto.catalog import service
-from stretto.cli.copying import header_for
-from stretto.cli.history import DirectoryHistory, Snapshot
-from stretto.cli.shared.output import Progress, echo, progress_line
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.replication.recovery.history import Rewind, first_position_at
+from stretto.maintenance.copying import header_for
+from stretto.maintenance.history import Rewind, first_position_at
+from stretto.maintenance.reporter import Progress, Reporter
+from stretto.maintenance.snapshots import DirectoryHistory, Snapshot
 from stretto.storage.backup import BackupWriter
 
 _REDRAW_S = 0.2
 
 
-def write_state_before(config: ClusterConfig, directory: Path, before: int | datetime, file: Path) -> tuple[int, int]:
+def write_state_before(config: ClusterConfig, directory: Path, before: int | datetime, file: Path, reporter: Reporter) -> tuple[int, int]:
     """Write a backup of the state before a position or a time. Returns its size and its position. Raises StrettoError."""
-    with redirect_stdout(sys.stderr), progress_line(start="searching") as progress:  # the service may print
-        new_machine, history = service(config.service), DirectoryHistory(directory, config)
+    with redirect_stdout(sys.stderr), reporter.progress("searching") as progress:  # the service may print
+        new_machine, history = service(config.service), DirectoryHistory(directory, config, reporter)
         snapshot, position = _find(history, directory, before)
         if reason := history.distrust(snapshot):
             raise StrettoError(f"{directory} may hold states that the cluster never had ({reason}); use another replica's directory")
@@ -33,7 +33,7 @@ def write_state_before(config: ClusterConfig, directory: Path, before: int | dat
                 show(f"writing, {writer.size >> 20:,} MiB so far", None)
             writer.finish()
     if isinstance(before, datetime):  # without an offset, it may have been meant in another zone
-        echo(f"the first call at or after {before.isoformat()} is at position {position}", err=True)
+        reporter.note(f"the first call at or after {before.isoformat()} is at position {position}")
     return writer.size, position - 1
 
 

@@ -4,7 +4,6 @@ import re
 import time
 from collections.abc import Iterator
 from datetime import datetime
-from functools import lru_cache
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -12,13 +11,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from stretto.catalog import protocol_of_data
-from stretto.cli.data_files import read_directory
-from stretto.cli.old_data import codec_for, previous_digests
-from stretto.cli.shared.output import echo
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.maintenance.data_files import read_directory
+from stretto.maintenance.history import Point, last_position_in, origin_of
+from stretto.maintenance.old_data import codec_for, previous_digests
+from stretto.maintenance.reporter import Reporter
 from stretto.replication.records import Outcome, Verdict
-from stretto.replication.recovery.history import Point, last_position_in, origin_of
 from stretto.runtime.datadir.disk import check_trust
 from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
 from stretto.runtime.datadir.files import ReadOnlyDirectory, is_in_use
@@ -34,23 +33,6 @@ _OUTVOTED = msgspec.msgpack.encode(Verdict(0, is_outvoted=True))[-4:]
 """The fields after the digest, with which each such record ends."""
 _LIKE_A_DATE = re.compile(r"20\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(\d\d){0,3}|(1[5-9]|2[0-4])\d{8}(\d{3}){0,3}")
 """A date in digits, perhaps with a time; or a Unix time from 2017 to 2049, in seconds or a smaller unit."""
-
-
-def time_text(time_ns: int) -> str:
-    """The local time with its offset, which a command reads back as the same time."""
-    seconds, rest_ns = divmod(time_ns, 10**9)
-    before, offset = _second_text(seconds)
-    return f"{before}.{rest_ns // 1_000:06}{offset}"
-
-
-@lru_cache(1)
-def _second_text(seconds: int) -> tuple[str, str]:
-    text = datetime.fromtimestamp(seconds).astimezone().isoformat()
-    return text[:19], text[19:]
-
-
-def warn(text: str) -> None:
-    echo(f"warning: {text}", err=True)
 
 
 class Snapshot:
@@ -110,7 +92,8 @@ class DirectoryHistory:
     Raises ConfigurationError if it has no data, or that of another cluster than `config` describes.
     """
 
-    def __init__(self, directory: Path, config: ClusterConfig | None) -> None:
+    def __init__(self, directory: Path, config: ClusterConfig | None, reporter: Reporter) -> None:
+        self._reporter = reporter
         self._directory = directory
         self._config = config
         self._owners: set[bytes] = set()  # those that fit the configuration
@@ -185,7 +168,7 @@ class DirectoryHistory:
             if origin is not None and origin.cluster_id:
                 self._cluster_id = self._cluster_id or origin.cluster_id
                 if origin.cluster_id != self._cluster_id:
-                    warn(f"left out {path}, which is of an earlier cluster; to use it, name it as the directory")
+                    self._reporter.warn(f"left out {path}, which is of an earlier cluster; to use it, name it as the directory")
                     continue
             found.append((path, origin))
             if origin is not None and origin.cluster_id and not since.is_reached(*origin.point):
@@ -198,14 +181,14 @@ class DirectoryHistory:
         if snapshot.cluster_id and snapshot.cluster_id == (self._cluster_id or snapshot.cluster_id):
             return True
         if any(True for _ in snapshot):
-            warn(f"left out the files of {snapshot.path}, which are not known to be of this cluster")
+            self._reporter.warn(f"left out the files of {snapshot.path}, which are not known to be of this cluster")
         return False
 
     def _opened(self, path: Path) -> Snapshot | None:
         try:
             snapshot = Snapshot(path)
         except StrettoError as error:
-            warn(f"left out the files of {path}: {getattr(error, 'reason', error)}")
+            self._reporter.warn(f"left out the files of {path}: {getattr(error, 'reason', error)}")
             return None
         return self._checked(snapshot)
 

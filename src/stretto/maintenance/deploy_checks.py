@@ -2,7 +2,7 @@
 
 import os
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -10,13 +10,14 @@ from typing import NamedTuple
 import msgspec
 
 from stretto.catalog import service
-from stretto.cli.backup import _copy_cluster
-from stretto.cli.rehearsal import rehearse
-from stretto.cli.shared.interrupts import ended_by_signals
 from stretto.core.cluster_version import Since
+from stretto.core.config import ClusterConfig
 from stretto.core.deployment import Deployment
 from stretto.core.errors import ApplicationError, ConfigurationError, StrettoError
 from stretto.core.user_code import list_defects
+from stretto.maintenance.backup import make_backup
+from stretto.maintenance.rehearsal import rehearse
+from stretto.maintenance.reporter import Reporter
 from stretto.runtime.admin.deployment import Inspection
 from stretto.runtime.admin.member_status import MemberStatus
 from stretto.services.edits.description import Description
@@ -127,13 +128,13 @@ class Edit:
                 if faults:  # all at once, since one consent covers them all
                     raise Refused(". Besides, ".join(faults))
 
-    def rehearse(self, config_file: Path, *, restarts: bool) -> float:
+    def rehearse(self, load: Callable[[], ClusterConfig], reporter: Reporter, *, restarts: bool) -> float:
         """Try the code on a copy of the state. Returns the pause that the state will cause, in seconds.
 
-        `restarts`: the replicas will restart even if the code is unchanged.
+        `load` gives the configuration with the current members. `restarts`: the replicas will restart even if the code is unchanged.
         """
-        with ended_by_signals(), TemporaryDirectory() as directory:
-            size_bytes, _ = _copy_cluster(config_file, None, backup := Path(directory, "rehearsal.backup"))
+        with TemporaryDirectory() as directory:
+            size_bytes, _ = make_backup(load, None, backup := Path(directory, "rehearsal.backup"), reporter)
             if restarts or self._is_changed:
                 self._judge_disks(size_bytes)
             try:

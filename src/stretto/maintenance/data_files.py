@@ -1,8 +1,11 @@
 """Reads the files of a data directory for a command, while its replica may be running."""
 
 from pathlib import Path
+from typing import Any
 
 from stretto.core.errors import ConfigurationError
+lazy from stretto.replication.records import EpochBegan
+lazy from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
 lazy from stretto.runtime.datadir.files import ReadOnlyDirectory
 lazy from stretto.storage.contents import File, read_contents
 lazy from stretto.storage.files import Corrupt, ReadableFiles
@@ -28,3 +31,12 @@ def read_directory(directory: Path) -> tuple[ReadableFiles, list[File]]:
             "holds no replica data; name the directory that was given to `stretto replica` with --data", file=directory
         )
     return files, contents
+
+
+def check_epoch_file(directory: Path, records: list[Any]) -> None:
+    """Raise ConfigurationError if the directory's epoch file is damaged, or is missing although these records need it.
+
+    Records of later epochs do not contain the cluster ID, on which session names depend.
+    """
+    if read_epoch(directory) is None and any(isinstance(record, EpochBegan) for record in records):
+        raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be replayed; put it back", file=directory)

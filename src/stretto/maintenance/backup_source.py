@@ -1,10 +1,9 @@
 """Chooses the replica and log position that `stretto backup make` copies, so that the backup includes every acknowledged call."""
 
 import time
+from collections.abc import Callable
 from typing import TypeAlias
 
-from stretto.cli.shared.asking import load_present
-from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, StrettoError
 lazy from stretto.core.config import ClusterConfig
 lazy from stretto.core.membership import HostPort
@@ -25,14 +24,14 @@ class _MembersChanged(ClusterUnavailable):
     """The replicas that were asked are not the members any more."""
 
 
-def choose_source(source: ConfigSource, observer: HostPort | None) -> tuple[ClusterConfig, int, int, bytes]:
+def choose_source(load: Callable[[], ClusterConfig], observer: HostPort | None) -> tuple[ClusterConfig, int, int, bytes]:
     """The current configuration, followed by the result of `_wait_until_committed`. Raises StrettoError."""
-    config = load_present(source)
+    config = load()
     require_admin(config, "copy the state")
     try:
         return config, *_wait_until_committed(config, observer)
     except _MembersChanged:
-        config = load_present(source)
+        config = load()
         return config, *_wait_until_committed(config, observer)
 
 

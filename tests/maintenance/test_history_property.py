@@ -13,13 +13,14 @@ import pytest
 
 from stretto import Cell, Map, Service, StrettoError, operation
 from stretto.catalog import protocol
-from stretto.cli.history import DirectoryHistory
+from stretto.cli.shared.output import STDERR
 from stretto.core.config import Limits
 from stretto.lab.simulation import run
 from stretto.lab.simulation.disk import Disk
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.replication.recovery.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
+from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
+from stretto.maintenance.snapshots import DirectoryHistory
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.datadir.folding import continuation_of, end_log, extend_log
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -155,11 +156,11 @@ def simulate(name, faults, seed, root):
 
 def listed(directory, since, machine=None):
     listing = Listing(since, END, machine)
-    return [found for snapshot in DirectoryHistory(directory, None).snapshots(since) for found in listing.read(snapshot)], listing
+    return [found for snapshot in DirectoryHistory(directory, None, STDERR).snapshots(since) for found in listing.read(snapshot)], listing
 
 
 def rewound(directory, point):
-    for snapshot in DirectoryHistory(directory, None).snapshots(point, only_earlier=True):
+    for snapshot in DirectoryHistory(directory, None, STDERR).snapshots(point, only_earlier=True):
         if position := first_position_at(snapshot, point):
             state = ReplicatedState.at_first(new_machine(), Limits())
             for chunk in Rewind(snapshot, position, new_machine).chunks():
