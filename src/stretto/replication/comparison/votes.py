@@ -2,14 +2,11 @@
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
-from typing import TypeVar
 
 from stretto.replication.messages import SEVERAL
 
-Value = TypeVar("Value", bound=Hashable)
 
-
-def independent_votes(values: Mapping[int, Value], copied_from: Mapping[int, int]) -> Counter[Value]:
+def independent_votes[Value: Hashable](values: Mapping[int, Value], copied_from: Mapping[int, int]) -> Counter[Value]:
     """Count the votes for each value. Replicas with the same value count once if their states were copied from the same origin.
 
     A replica whose state came from several others has no vote: any of them may have given it the damaged part.
