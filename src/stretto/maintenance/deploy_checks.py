@@ -64,12 +64,12 @@ class Edit:
         if not isinstance(machine, ServiceMachine) or not isinstance(machine.user_code, ServiceCode):
             raise Refused(f"{service_name} is no longer a `Service` of your own")
         # The Helm chart names the code to which its consent applies. If that were forgotten, the next edit would pass, and not start.
-        self._other_accepted = "" if machine.user_code.accepts_narrowing else os.environ.get(ACCEPT_LOSS, "")
+        self._other_accepted = "" if machine.user_code.accepts_loss else os.environ.get(ACCEPT_LOSS, "")
         if self._other_accepted:
             consent = consent._replace(accepts_loss=False)
         self._machine, self._code, self._running, self._consent = machine, machine.user_code, running, consent
-        self._accepts_defects, self._code.accepts_loss = self._code.accepts_loss, False
-        self._code.accepts_narrowing = consent.accepts_loss
+        self._accepts_defects, self._code.accepts_edit = self._code.accepts_edit, False
+        self._code.accepts_loss = consent.accepts_loss
         self._code.may_be_alone = False
         fingerprints = [each.status.fingerprint for each in running.values() if each.status.fingerprint != self._code.fingerprint]
         self._old = max(fingerprints, key=fingerprints.count, default=self._code.fingerprint)

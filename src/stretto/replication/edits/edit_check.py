@@ -72,7 +72,7 @@ class EditCheck(Part):
         """Only code that has come from before release 0.9 with its clock, and is unedited since, keeps the excuse."""
         if self._code is None:
             return False
-        is_edited = self.stored_fingerprint != self.fingerprint if self.stored_fingerprint else self._code.accepts_loss
+        is_edited = self.stored_fingerprint != self.fingerprint if self.stored_fingerprint else self._code.accepts_edit
         return self._was_strict or is_edited or not self._code.clock_warnings()
 
     def container_warning(self) -> str:

@@ -64,7 +64,7 @@ class ReplayCheck:
             self._equal_writes, self._other_writes = self._state.committed, ""
             return
         is_edited = self._fingerprint not in ("", code.fingerprint)
-        if not (self._other_writes or code.accepts_loss) and (is_edited or self._is_strict or not code.clock_warnings()):
+        if not (self._other_writes or code.accepts_edit) and (is_edited or self._is_strict or not code.clock_warnings()):
             cause, previous = ("the edited code", "code") if is_edited else ("another library, data file or environment", "one")
             self._other_writes = (
                 f"{cause} would change what acknowledged calls have stored, {self._since(self._equal_writes)}. The data is intact."

@@ -24,7 +24,7 @@ def objection_to_restore(code: UserCode, layout: bytes) -> str:
 
 
 def _objection(code: UserCode, served: set[str]) -> str:
-    if served <= {""} or code.fingerprint in served or code.accepts_loss or not code.defects():
+    if served <= {""} or code.fingerprint in served or code.accepts_edit or not code.defects():
         return ""
     return (
         f"the edited code has {list_defects(code.defects())} The data is intact. Correct the code, or undo the edit. To go back to code"

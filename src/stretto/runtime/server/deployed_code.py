@@ -95,7 +95,7 @@ def _objection_to_old_code(node: DeployableReplica, config: ClusterConfig, index
 def _objection_to_new_code(node: DeployableReplica) -> str:
     """Why the code of a deployment must not start before its entry is committed here; else empty."""
     code = user_code_of(node.state.machine)
-    if code is None or code.accepts_loss or not (methods := methods_before_entry(node)):
+    if code is None or code.accepts_edit or not (methods := methods_before_entry(node)):
         return ""
     return (
         f"this replica has stopped amid the deployment of code {code.fingerprint}, which would replay the previous code's calls of"
