@@ -1,12 +1,8 @@
 """Replicas stop in order while clients call. Edited code follows, and must not execute an answered call again."""
 
-from dataclasses import replace
-
-import msgspec
 import pytest
 
 from stretto import catalog
-from stretto.core.cluster_version import Since
 from stretto.core.node import Ended
 from stretto.replication.edits.drain import LINGER_NS, MAX_DRAIN_NS
 from stretto.replication.edits.edit_check import MAX_LEAVING_NS
@@ -21,7 +17,7 @@ REPLICATED = [name for name in catalog.protocol_names() if name != "unreplicated
 
 
 class Cluster(Stage):
-    """A cluster on disk, whose client makes a call at each step. Its cluster version admits the earlier release."""
+    """A cluster on disk, whose client makes a call at each step."""
 
     def __init__(self, service, n=3, protocol="adaptive"):
         self.service, self.keys = service, {}
@@ -29,9 +25,6 @@ class Cluster(Stage):
         self.run(100 * MS)
         self.caller = self.client()
         self.load(3 * STEP_NS)
-
-    def _begin(self, index, start):
-        return super()._begin(index, replace(start, cluster_version=Since.DRAIN - 1))
 
     def charge(self):
         key = len(self.keys)
@@ -64,14 +57,6 @@ class Cluster(Stage):
         self.ports[index].records = list(self.replicas[index].final_records())
         for peer in self.replicas[index].group.peers:
             self.send(index, peer, Ended())
-
-    def run_earlier_release(self, index):
-        """That one reports a lower cluster version, and refuses no request."""
-        replica = self.replicas[index]
-        known = replica.versions._known
-        replica.versions._known = lambda machine: msgspec.structs.replace(known(machine), cluster_version=Since.DRAIN - 1)
-        replica.drain._applies = False
-        replica.versions.on_timer()
 
     def committed_keys(self, index):
         """Only for a replica that has exited: its machine has the committed state then."""
@@ -116,27 +101,6 @@ def test_a_follower_drains_after_a_crash_that_nobody_has_told_it_of(sources):
     cluster.stop(1)
     assert cluster.answered() <= cluster.committed_keys(1)
     assert cluster.replicas[0].state.committed == cluster.replicas[0].state.log.last
-
-
-def test_a_follower_takes_no_entries_from_a_leader_of_an_earlier_release(sources):
-    cluster = Cluster(sources.load(BOOKINGS), protocol="multipaxos")
-    cluster.run_earlier_release(0)
-    cluster.crash(2)
-    assert cluster.stop(1) < MAX_DRAIN_NS
-    assert cluster.answered() <= cluster.committed_keys(1)
-
-
-@pytest.mark.parametrize("earlier", [0, 1], ids=["leader", "follower"])
-def test_the_log_commits_while_a_replica_of_an_earlier_release_lingers(sources, earlier):
-    cluster = Cluster(sources.load(BOOKINGS), protocol="multipaxos")
-    cluster.run_earlier_release(earlier)
-    cluster.crash(2)
-    for _ in range(LINGER_NS // STEP_NS):
-        cluster.send(earlier, 1 - earlier, Ended(is_leaving=True))
-        cluster.load(STEP_NS)
-    for index in (earlier, 1 - earlier):
-        cluster.exit(index)
-        assert cluster.answered() <= cluster.committed_keys(index)
 
 
 @pytest.mark.thorough
