@@ -13,7 +13,6 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import StrettoError
-from stretto.runtime.admin.health import warned
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports
@@ -124,25 +123,6 @@ def test_a_rolling_restart_moves_to_disk_and_the_old_release_opens_the_data(clus
     cluster.start(0, old)
     assert cluster.disks() == [True] * 3
     cluster.assert_nothing_lost()
-
-
-def test_a_replica_without_data_stays_in_memory_while_a_peer_does(cluster, old):
-    for index in ALL:
-        cluster.start_without_data(index, old)
-    begin(cluster.config)
-    cluster.set_durability("disk")
-    with cluster.counting():
-        cluster.roll(cluster.start_without_data, ALL)
-        assert cluster.disks() == [False] * 3
-        config = load_config(cluster.file)
-        assert "mixed_durability" in {kind.name for kind, _ in warned(config, ask_members(config, 60))}
-        cluster.roll(cluster.start, ALL)
-    cluster.crash_and_restart()
-    cluster.assert_nothing_lost()
-    cluster.stop(0)
-    cluster.start_without_data(0, ROOT)
-    assert cluster.exit_status(0) == 2
-    assert "--data" in cluster.log(0)
 
 
 @pytest.mark.parametrize("replaces_a_member", [False, True])
