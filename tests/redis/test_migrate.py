@@ -327,7 +327,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Re
 @pytest.mark.thorough
 def test_leftovers_of_an_interrupted_copy_are_not_part_of_the_next(cluster: Server, real: redis.Redis) -> None:
     real.rpush("jobs", "a", "b")
-    cluster.client().rpush("stretto draft: jobs", "a")
+    cluster.client().rpush("stretto draft: jobs 0123456789abcdef", "a")
     assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
     assert cluster.client().lrange("jobs", 0, -1) == [b"a", b"b"]
 
@@ -472,7 +472,7 @@ def test_a_draft_in_the_source_replaces_no_value(cluster: Server, real: redis.Re
     names = [f"jobs {number}" for number in range(20)]
     for name in names:
         real.rpush(name, "a", "b")
-        real.rpush(f"stretto draft: {name}", "a")
+        real.rpush(f"stretto draft: {name} 0123456789abcdef", "a")
     assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
     assert [cluster.client().llen(name) for name in names] == [2] * 20
 
