@@ -192,7 +192,6 @@ def test_a_topic_cannot_change_the_state_or_raise(begun):
 
 
 def test_a_wakeup_has_the_number_of_no_request(begun, monkeypatch):
-    """A gateway of release 0.8 drops the event of such a reply, and would ask again at once, until its watcher reads 30 s later."""
     cluster = begun()
     subscriber, replies = cluster.connections[0].subscriber, []
     monkeypatch.setattr(subscriber.node, "on_message", lambda source, reply: replies.append(reply))

@@ -6,8 +6,7 @@ client knows it, and the address proves none: a client chooses its instance, and
     client ---opening---> replica: adds the name that this client has proved to it ---> log ---> the session keeps the name
 
 1. Every replica adds the same bytes, so speculation goes on.
-2. The name is signed with the configuration's secret. So it survives a forward to a leader that has not met the client, and nothing
-   counts that a replica of release 0.8 has passed on unchecked.
+2. The name is signed with the configuration's secret. So it survives a forward to a leader that has not met the client.
 3. A client's own opening must be empty. A signature alone would not do, since backups have the secret.
 
 A query has no session. A replica or an observer takes its name from its own channel to the client.
