@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from stretto import List, Service, operation
-from stretto.services.containers import V
 from stretto.services.service import ServiceMachine
 
 HELPERS = [lambda lines: SimpleNamespace(lines=lines), lambda lines: lines.append, lambda lines: lambda: lines]
@@ -44,7 +43,7 @@ def test_helpers_of_the_services_own_containers_are_fine():
 
 @pytest.mark.parametrize("name", ["take", "load", "restore", "past", "_declare"])
 def test_a_container_that_hides_a_method_of_checkpoints_is_a_defect(name):
-    class Shelf(List[V]):
+    class Shelf[V](List[V]):
         def take_out(self): ...
 
     class Shop(Orders):
