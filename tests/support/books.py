@@ -57,4 +57,4 @@ def give_keys(monkeypatch, cluster_version=CLUSTER_VERSION):
     monkeypatch.setattr(stage, "BOOTSTRAP", Start(bootstrap=True, cluster_version=cluster_version))
     monkeypatch.setattr(stage, "CLIENT_BASE", CRON)
     monkeypatch.setattr(stage, "WatchedMachine", lambda machine, trace: machine)  # its undo data would make every query seem a write
-    monkeypatch.setattr(stage.StagePort, "key_name", lambda port, client: NAMES.get(client), raising=False)
+    monkeypatch.setattr(stage.StagePort, "key_name", lambda port, client: NAMES.get(client))

@@ -153,7 +153,7 @@ class WatchedCluster:
         monkeypatch.setattr(run, "MeteredMachine", _Timed)
         monkeypatch.setattr(run, "CLIENT_ADDRESSES", FIRST_WRITER)
         names = ("writer",) * _WRITERS + tuple(name for name in KEY_NAMES for _ in range(2))
-        monkeypatch.setattr(Machine, "key_name", lambda port, client: names[client - FIRST_WRITER], raising=False)
+        monkeypatch.setattr(Machine, "key_name", lambda port, client: names[client - FIRST_WRITER])
         costs = Costs(execute_ns=QUICK_NS)
         spec = SimulationSpec(name, clients=_WRITERS + 4, sessions=_WRITERS, checks=False, costs=costs, **settings)
         self.simulation = run.Simulation(spec, protocol(name), lambda: _Skipping(Board), workload)

@@ -171,7 +171,7 @@ def test_a_restore_renews_the_secret(monkeypatch, cluster_version):
     world = begun()
     state = world.replicas[0].state
     monkeypatch.setattr(stage, "BOOTSTRAP", Start(bootstrap=True, backup=Backup(b"backup", state.cluster_id, state.records())))
-    monkeypatch.setattr(stage.StagePort, "secret_bytes", bytes, raising=False)
+    monkeypatch.setattr(stage.StagePort, "secret_bytes", bytes)
     monkeypatch.setattr(stage.StagePort, "wall_ns", 10**18, raising=False)
     restored = begun()
     restored.run(2_000 * MS)

@@ -12,8 +12,6 @@ client knows it, and the address proves none: a client chooses its instance, and
 A query has no session. A replica or an observer takes its name from its own channel to the client.
 """
 
-from collections.abc import Callable
-from copy import copy
 from hashlib import blake2b
 from hmac import compare_digest
 
@@ -29,16 +27,15 @@ _SECRET_BYTES = _TAG_BYTES = 16
 
 
 def new_secret(port: Port) -> bytes:
-    """A secret for the configuration. A simulated port has no `secret_bytes`; copying its generator leaves a seeded run's course alone."""
-    draw: Callable[[int], bytes] = getattr(port, "secret_bytes", None) or copy(port.random).randbytes
-    return draw(_SECRET_BYTES)
+    """A secret for the configuration."""
+    return port.secret_bytes(_SECRET_BYTES)
 
 
 def key_name(port: Port, client: Address) -> str | None:
     """The name that a client has proved to this process; None if its host does not know that now."""
     if client < FIRST_WITH_KEY:
         return OPERATOR
-    return port.key_name(client) if hasattr(port, "key_name") else None
+    return port.key_name(client) or None
 
 
 def claims_name(request: Request) -> bool:
@@ -48,9 +45,11 @@ def claims_name(request: Request) -> bool:
 
 def signed(opening: Request, secret: bytes, port: Port) -> Request | None:
     """The entry for an opening. None if neither this replica nor the one that has forwarded it knows the name; the client will repeat."""
-    if not secret or opening.client < FIRST_WITH_KEY or not hasattr(port, "key_name") or name_in(opening, secret):
+    if not secret or opening.client < FIRST_WITH_KEY or name_in(opening, secret):
         return opening
-    name = key_name(port, opening.client)
+    name = port.key_name(opening.client)
+    if name == "":  # this host never knows names, so a repetition would not help
+        return opening
     return None if name is None else replace(opening, operations=(_with_tag(name.encode(), opening.client, secret),))
 
 
