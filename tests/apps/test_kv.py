@@ -12,7 +12,8 @@ from stretto.apps.kv import MAX_KEY_BYTES, MAX_SCAN, MAX_VALUE_BYTES, BadLimit, 
 from stretto.core.config import Limits
 from stretto.core.errors import ApplicationError
 from stretto.lab.models import kv_workload
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Local, check_service, local
 
 

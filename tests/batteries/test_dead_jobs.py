@@ -11,7 +11,8 @@ from stretto.core.monitored_service import service_metrics
 from stretto.replication.messages import Request
 from stretto.runtime.admin.prometheus import Exposition
 from stretto.runtime.host.node_metrics import node_metrics
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing import EmbeddedCluster
 from stretto.testing.stage import Stage
 

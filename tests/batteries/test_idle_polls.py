@@ -8,7 +8,8 @@ import pytest
 from stretto.batteries import Job, Queues
 from stretto.batteries.queues import try_take
 from stretto.core.cluster_version import Since
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 MS = 1_000_000
 ROUND_TRIP_NS = MS // 2

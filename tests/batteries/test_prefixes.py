@@ -10,8 +10,8 @@ from stretto.batteries import Counters, Records, changes_of, waiting, watch, wat
 from stretto.batteries.records import Record
 from stretto.client.subscription import Event
 from stretto.core.state_machine import encode
-from stretto.services.codec import refusal_of
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec, refusal_of
+from stretto.services.service import ServiceMachine
 from stretto.testing import EmbeddedCluster, local
 
 Both = stretto.combine(Counters, Records)

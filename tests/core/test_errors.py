@@ -11,7 +11,7 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.core import errors
 from stretto.core.results import too_large
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 
 LINE = re.compile(r"^ {4}((?:│   |    )*)[├└]── (\w+) +\S")
 

@@ -9,7 +9,8 @@ from stretto.replication.messages import OPEN_SESSION, Request
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.host.node_metrics import node_metrics
 from stretto.runtime.local.cluster import loopback_config
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing.stage import Stage
 
 MS = 1_000_000

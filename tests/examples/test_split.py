@@ -20,7 +20,8 @@ import split
 import stretto
 from split import Accounts, Frozen, Moved, Router, WrongCluster, move_slot, slot_of
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing import check_service, local
 from support.waiting import wait_for
 

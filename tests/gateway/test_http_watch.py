@@ -12,7 +12,7 @@ import stretto
 from stretto.batteries import Counters
 from stretto.client.http import wire
 from stretto.core.watch_topics import WATCH_PREFIX, watch_topic
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 from support.hosting import Processes, local_config, patient
 from support.http_gateways import running_gateway
 

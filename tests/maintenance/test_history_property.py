@@ -23,7 +23,8 @@ from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore
 from stretto.maintenance.snapshots import DirectoryHistory
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.datadir.folding import continuation_of, end_log, extend_log
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.storage.format import HEADER_BYTES
 from stretto.storage.store import Store
 

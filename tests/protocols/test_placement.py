@@ -13,7 +13,7 @@ from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.network import Delay
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.protocols.adaptive.placement import MAX_LEAD, Load, PlacementMonitor
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 
 MS, SECOND = 1_000_000, 1_000_000_000
 SERVICE = "stretto.apps.kv:KeyValueStore"

@@ -8,7 +8,8 @@ import pytest
 PROGRAM = """
 import sys
 from stretto.redis.store import RedisStore
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine, newest
 
 codec, machines = ServiceCodec(RedisStore), [ServiceMachine(RedisStore), newest(RedisStore)]
 functions = "sin cos tan asin acos atan sinh cosh tanh exp log log10".split()

@@ -5,7 +5,8 @@ import shlex
 import pytest
 
 from stretto.redis.store import RedisStore
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 
 CODEC = ServiceCodec(RedisStore)
 OOM = b"-OOM command not allowed when used memory > 'maxmemory'."

@@ -11,7 +11,8 @@ from stretto.core.errors import ApplicationError
 from stretto.core.state_machine import FAILURE, encode
 from stretto.redis.store import Answer, RedisStore
 from stretto.redis.versions import LATEST_VERSION
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 LIMIT = 100_000
 MAX_PEAK = 15 * LIMIT

@@ -7,7 +7,7 @@ import pytest
 from oracle import Drawing
 
 from stretto.redis.store import READING, RedisStore
-from stretto.services.service import operation
+from stretto.services.definition import operation
 from support.uncommitted import Uncommitted
 
 SEED = int(os.environ.get("STRETTO_SEED", "1"))

@@ -8,7 +8,8 @@ import pytest
 
 from stretto.core.state_machine import Interrupted
 from stretto.redis.store import RedisStore
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 
 CODEC = ServiceCodec(RedisStore)
 COMMANDS = (

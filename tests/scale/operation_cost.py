@@ -23,7 +23,8 @@ from uuid import UUID
 
 from order_cost import SKUS, with_dataclasses
 
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 BANK = Path(__file__).resolve().parents[2] / "src/stretto/lab/bench/banks/bench_bank.py"
 BATCH, BATCHES, BRANCHES, NOW_NS = 100, 60, 20, 1_800_000_000_123_456_789

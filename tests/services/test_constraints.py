@@ -12,7 +12,8 @@ from typing_extensions import TypedDict
 from stretto import Service, operation
 from stretto.cli.call import _encode_call
 from stretto.gateway.arguments import encode_call
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.services.values.json import JsonSignature
 from stretto.testing import check_service, local
 

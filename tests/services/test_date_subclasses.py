@@ -8,7 +8,8 @@ import pytest
 
 from stretto import Cell, OperationFailed, Service, operation
 from stretto.core.cluster_version import Since
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 
 class Moment(datetime):

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from uuid import UUID, uuid4
 
 from stretto import Service, operation
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 
 
 @dataclass(frozen=True)

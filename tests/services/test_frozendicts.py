@@ -10,7 +10,8 @@ from pydantic import BaseModel, SecretStr
 
 from stretto import OperationFailed, Service, operation
 from stretto.core.cluster_version import Since
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 
 @attrs.frozen

@@ -13,7 +13,8 @@ import pytest
 from stretto import Service, operation
 from stretto.core.state_machine import Interrupted
 from stretto.services import interruption
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.endless_services import Endless
 
 CODEC = ServiceCodec(Endless)

@@ -11,7 +11,8 @@ from pydantic import BaseModel, computed_field
 
 from stretto import Cell, OperationFailed, Service, operation, query
 from stretto.core.cluster_version import Since
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.services.values.json import JsonType
 from stretto.services.values.omitted_fields import with_all_fields
 

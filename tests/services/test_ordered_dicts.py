@@ -12,7 +12,8 @@ import pytest
 import stretto
 from stretto import Cell, List, Map, OperationFailed, Service, batteries, combine, operation, query
 from stretto.client.calls import Calls
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine, newest
 from stretto.services.values.declared import has_dicts
 from stretto.services.values.ordered import encode_ordered
 from stretto.testing import local

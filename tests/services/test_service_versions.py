@@ -6,8 +6,9 @@ import msgspec
 import pytest
 
 from stretto import ApplicationError, Cell, Map, NotActive, OperationFailed, Service, operation, query
+from stretto.services.codec import ServiceCodec
 from stretto.services.combine import combine
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.service import ServiceMachine, newest
 from stretto.testing import local
 
 

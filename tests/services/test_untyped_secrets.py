@@ -11,7 +11,8 @@ from pydantic import BaseModel, Field, SecretStr, computed_field
 
 from stretto import OperationFailed, Service, operation
 from stretto.core.cluster_version import Since
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.services.values.json import JsonType
 
 SECRET = SecretStr("hunter2")

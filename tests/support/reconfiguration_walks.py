@@ -15,7 +15,8 @@ from stretto.core.node import Client
 from stretto.core.protocol import Start
 from stretto.replication.messages import NewEpoch, Reconfigure
 from stretto.replication.replica import Replica
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 WALKS = int(os.environ.get("STRETTO_WALKS", "2"))

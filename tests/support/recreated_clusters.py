@@ -5,7 +5,7 @@ from acting import MS
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.core.node import Client
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 from stretto.testing.stage import Stage
 
 CODEC = ServiceCodec(KeyValueStore)

@@ -5,7 +5,8 @@ from stretto.replication.messages import OPEN_SESSION, Request
 from stretto.replication.reads.settling import Settling
 from stretto.replication.rsm.sessions import session_from_results
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 
 _CLIENT = 1 << 20
 

@@ -15,7 +15,8 @@ import pytest
 
 import stretto
 from stretto import ApplicationError, Cell, Map, Service, operation
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import local
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

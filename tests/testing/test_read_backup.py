@@ -13,7 +13,8 @@ from stretto.replication.records import Committed
 from stretto.replication.rsm.config_entries import encode_configuration
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.local.cluster import loopback_config
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.storage.backup import Header, write
 from stretto.testing import read_backup
 from support.timer_services import Alarms

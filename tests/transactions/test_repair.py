@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, StrettoError
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.ranges import hashed

@@ -8,7 +8,7 @@ import pytest
 from stretto.core.errors import RequestTimeout
 from stretto.lab.verify.anomalies import Anomaly
 from stretto.services.combine import combine
-from stretto.services.service import operation, query
+from stretto.services.definition import operation, query
 from stretto.transactions import TransactionalStore
 from stretto.transactions.directory import Directory
 from stretto.transactions.participant import Decision, Holder, Participant, Seen

@@ -17,7 +17,7 @@ from stretto.core.config import ClusterConfig
 from stretto.moved import names_of
 from stretto.replication.legacy_records import FIRST_RECORDS, FirstCluster, converted
 from stretto.runtime.datadir.files import DirectoryFiles
-from stretto.services.service import Service
+from stretto.services.definition import Service
 from stretto.storage.contents import File, is_data_file, read_contents
 from stretto.storage.files import Corrupt, ReadableFiles
 from stretto.storage.format import HEADER_BYTES, BadHeader, Codec, Identity, OtherVersion, decode_header

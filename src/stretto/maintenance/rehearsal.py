@@ -12,7 +12,8 @@ from stretto.replication.records import RECORDS
 from stretto.replication.rsm.schema import has_edited_records
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.system.gc_policy import without_full_collections
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.storage.backup import check, read_records
 
 _LOADS_IN_PAUSE = 2

@@ -26,7 +26,8 @@ from stretto.replication.rsm.layout_check import refusing_losses
 from stretto.runtime.server.defect_gate import objection_to_restore
 from stretto.runtime.server.lifecycle import logger
 from stretto.services.calls.versions import is_probe
-from stretto.services.service import Service, ServiceCodec
+from stretto.services.codec import ServiceCodec
+from stretto.services.definition import Service
 from stretto.storage.backup import check, read_records
 
 

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from stretto.apps import kv
 from stretto.core.model import UNKNOWN
 from stretto.lab.models.kv_model import model, model_of_texts
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 MODEL = model()
 _encode = ServiceCodec(kv.KeyValueStore).encode

@@ -14,7 +14,9 @@ from stretto.core.model import UNKNOWN
 from stretto.lab.models.counters_model import model as counters_model
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, check
-from stretto.services.service import Service, ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.definition import Service
+from stretto.services.service import ServiceMachine
 
 HOUR_MS = 3_600_000
 SERVICES = ["counters:Counters", "locks:Locks", "queues:Queues", "rates:RateLimits", "records:Records"]

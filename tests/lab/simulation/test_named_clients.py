@@ -12,7 +12,8 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.thresholds import Thresholds
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.books import Books
 
 pytestmark = pytest.mark.thorough

@@ -9,7 +9,8 @@ from stretto.lab.fuzzing.swarm import draw_spec
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.kinds import all_if_thorough
 
 CODEC = ServiceCodec(KeyValueStore)

@@ -16,7 +16,8 @@ from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, UNDECIDED, 
 from stretto.lab.verify.parts import partitioned
 from stretto.lab.verify.register import CasRegister
 from stretto.lab.verify.search import Budget, GaveUp, Step, is_new
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.generated_histories import concurrent_history
 
 _encode = ServiceCodec(KeyValueStore).encode

@@ -19,7 +19,7 @@ from stretto.lab.models.kv_model import KeyValueModel
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.linearizability import OK, check
 from stretto.redis.gateway.blocked import RETRY_SECONDS
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("redis several gateways")]

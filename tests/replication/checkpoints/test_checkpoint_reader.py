@@ -12,8 +12,10 @@ from stretto.replication.rsm.checkpoint import Checkpoint
 from stretto.replication.rsm.sessions import session_from_results
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.services import containers
+from stretto.services.codec import ServiceCodec
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
-from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
+from stretto.services.definition import Service, operation
+from stretto.services.service import ServiceMachine
 from stretto.services.state import sharded_dict
 from support.kinds import all_if_thorough
 

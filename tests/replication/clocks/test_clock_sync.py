@@ -21,7 +21,8 @@ from stretto.replication.clocks.samples import Reading
 from stretto.replication.clocks.wall_clocks import ClockSamples
 from stretto.replication.messages import OPEN_SESSION, DatedRequest, Delay, GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.rsm.sessions import session_name
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import RecordingPort
 from support.clocks import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
 

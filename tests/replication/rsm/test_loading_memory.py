@@ -9,7 +9,8 @@ from stretto.apps.kv import KeyValueStore
 from stretto.replication.rsm.checkpoint import Arrival
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.system.memory_limits import process_size
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 VALUE_BYTES, VALUES = 30_000, 2_000
 

@@ -11,7 +11,8 @@ from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.admin.health import warnings
 from stretto.runtime.local.cluster import loopback_config
 from stretto.runtime.server.activity import occupation
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 
 CONFIG = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore")
 

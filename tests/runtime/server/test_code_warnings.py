@@ -6,7 +6,8 @@ from stretto import catalog
 from stretto.replication.records import Outcome
 from stretto.runtime.admin.member_status import SILENT, MemberStatus
 from stretto.runtime.server import code_warnings
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, WITH_FEE, Sources
 

@@ -12,7 +12,8 @@ from stretto.runtime.admin.prometheus import Exposition
 from stretto.runtime.admin.status import ask_members
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.server import method_sampler
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.slow_services import Slow
 from support.waiting import wait_for
 

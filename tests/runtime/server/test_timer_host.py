@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from stretto.runtime.server import timer_host
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from support.timer_services import SECOND, Alarms
 
 

@@ -8,7 +8,8 @@ from stretto.catalog import protocol
 from stretto.protocols.adaptive.path_choice import PathChoice
 from stretto.replication.clients.subscriber import Subscriber
 from stretto.replication.messages import Heartbeat, Prepare, PrepareOk, Published, Request, Subscribe
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.publishing_services import Shop
 

@@ -7,7 +7,8 @@ from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.replication.messages import CheckpointChunk, StoredChunk
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 
 APPEND = ServiceCodec(KeyValueStore).encode("append", (b"key", bytes(50)))

@@ -10,7 +10,8 @@ from stretto.core.config import Limits
 from stretto.replication.checkpoints import reclaim
 from stretto.replication.messages import GetResult
 from stretto.replication.reads import large_results
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 
 INTERVAL = 10 * MS

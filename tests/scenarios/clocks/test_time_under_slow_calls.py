@@ -6,7 +6,8 @@ import pytest
 
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.simulation.world import Costs
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from support.timed_cluster import SECOND, Cluster
 
 PUT = ServiceCodec(KeyValueStore).encode("put", (b"key", b"value"))

@@ -11,7 +11,8 @@ from stretto.core.write_digest import results_in, writes_in
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Fetch, FetchCheckpoint, Request, StoredChunk, WriteDigests
 from stretto.replication.records import Outcome, RolledBack, Verdict, is_outvoted
 from stretto.runtime.admin.health import is_whole, warned
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from stretto.testing.stage import CLIENT_BASE
 

@@ -7,7 +7,8 @@ from stretto.core.node import Ended
 from stretto.replication.edits.drain import LINGER_NS, MAX_DRAIN_NS
 from stretto.replication.edits.edit_check import MAX_LEAVING_NS
 from stretto.replication.gate import Intake
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, WITH_FEE
 

@@ -9,7 +9,8 @@ from stretto.core.user_code import LossyEdit
 from stretto.replication.edits.signature_check import SignatureCheck
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, StoredChunk
 from stretto.replication.rsm.layout_check import refusing_losses
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, RENAMED, WITH_FEE
 

@@ -8,7 +8,8 @@ from stretto.core.protocol import Start
 from stretto.replication.edits.signature_check import describe_difference
 from stretto.replication.group import Status
 from stretto.replication.messages import GetWritten, Request, WrittenReply
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_records import source_of, with_field
 

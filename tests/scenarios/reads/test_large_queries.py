@@ -13,7 +13,8 @@ from stretto.core.node import Ended
 from stretto.core.results import REFERENCE_BYTES, is_reference, reference_to
 from stretto.replication.clients.query_client import QueryCalls
 from stretto.replication.messages import NO_GIVER, GetResult, Heartbeat, Query, QueryReply, Request, ResultReply
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 
 PROTOCOLS = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated"]

@@ -13,7 +13,8 @@ from stretto.core.errors import RequestTimeout
 from stretto.core.results import LARGE, MAX_TOGETHER
 from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.replica import Replica
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage
 
 PROTOCOLS = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated"]

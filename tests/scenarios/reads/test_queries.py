@@ -11,7 +11,8 @@ from stretto.core.errors import ClusterUnavailable
 from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import Query, QueryReply, Request
 from stretto.replication.replica import Replica
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import InFlight, Stage
 
 REPLICATED = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos"]

@@ -12,7 +12,8 @@ from stretto.protocols.adaptive.messages import Relay
 from stretto.protocols.adaptive.path_choice import PathChoice
 from stretto.replication.messages import Query, QueryReply, Request
 from stretto.replication.reads.quick_methods import SLOW_QUERY_NS, QuickMethods
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing.stage import Stage
 
 CODEC = ServiceCodec(KeyValueStore)

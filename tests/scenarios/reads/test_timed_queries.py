@@ -10,7 +10,8 @@ from stretto.batteries import Records
 from stretto.core.state_machine import Wrapper
 from stretto.core.timers import hold_call
 from stretto.lab.models.reminders import Reminders
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from support.timed_cluster import CUT, HOUR_S, PROTOCOLS, SECOND, Cluster, Links
 
 

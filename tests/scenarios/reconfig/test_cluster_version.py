@@ -14,7 +14,8 @@ from stretto.core.protocol import Backup
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, Upgrade
 from stretto.replication.rsm.config_entries import SENTINEL_VERSION, configuration_in, encode_configuration
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import local
 from stretto.testing.stage import Stage
 

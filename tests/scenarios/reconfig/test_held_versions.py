@@ -12,7 +12,8 @@ from stretto.catalog import protocol
 from stretto.core.protocol import Backup
 from stretto.replication.messages import Upgrade
 from stretto.runtime.admin.health import is_whole, warned
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 
 

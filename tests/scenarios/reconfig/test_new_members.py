@@ -25,7 +25,8 @@ from stretto.replication.messages import (
 from stretto.replication.reconfig import members
 from stretto.replication.reconfig.observer import Observer
 from stretto.replication.records import EpochBegan
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import CLIENT_BASE, StagePort
 

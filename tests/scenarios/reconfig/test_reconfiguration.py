@@ -40,7 +40,8 @@ from stretto.replication.records import EpochBegan
 from stretto.replication.replica import Replica
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.replication.views.config_barrier import needed_to_end, needed_to_stay
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine, newest
 from stretto.testing.stage import InFlight, Stage
 
 PROTOCOLS = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos"]

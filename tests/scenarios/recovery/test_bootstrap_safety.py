@@ -30,7 +30,8 @@ from stretto.replication.messages import (
     StoredChunk,
 )
 from stretto.replication.recovery.startup import Startup
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import InFlight, Stage, StagePort
 
 Bits = Callable[[int], int]

@@ -14,7 +14,8 @@ from stretto.replication.reconfig import memory_alarm, upgrade
 from stretto.replication.recovery import state_drop, state_transfer
 from stretto.replication.rsm import state
 from stretto.services import service
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 from support.warehouses import LabelledWarehouse, Warehouse
 

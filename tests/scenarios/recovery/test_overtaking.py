@@ -9,7 +9,8 @@ from stretto.replication.clients.backup import Copying
 from stretto.replication.messages import CheckpointChunk, FetchCheckpoint
 from stretto.replication.reconfig.observer import Observer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import CLIENT_BASE, Stage
 

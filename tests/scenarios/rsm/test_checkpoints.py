@@ -32,7 +32,8 @@ from stretto.replication.recovery import state_transfer as transfer
 from stretto.replication.replica import Replica
 from stretto.replication.rsm.checkpoint_policy import LOG_BYTES, Checkpoints
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import InFlight, Stage
 
 KV = ServiceCodec(KeyValueStore)

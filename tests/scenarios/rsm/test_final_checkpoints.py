@@ -5,7 +5,8 @@ from acting import MS
 
 from stretto.catalog import protocol, protocol_names
 from stretto.replication.messages import Request
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing.stage import Stage
 from support.publishing_services import Shop
 

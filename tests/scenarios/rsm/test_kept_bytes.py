@@ -8,8 +8,9 @@ import pytest
 from stretto import catalog
 from stretto.core.cluster_version import CLUSTER_VERSION, Since
 from stretto.replication.messages import CheckpointChunk, StoredChunk
+from stretto.services.codec import ServiceCodec
 from stretto.services.edits import encodings
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.service import ServiceMachine
 from stretto.services.values.mutable import MutableType
 from stretto.testing import Stage
 

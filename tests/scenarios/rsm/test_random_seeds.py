@@ -13,7 +13,8 @@ from stretto.replication.rsm.config_entries import encode_configuration
 from stretto.replication.rsm.schema import with_schema
 from stretto.replication.rsm.sessions import session_from_results
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine
 from stretto.testing import local
 from stretto.testing.stage import Stage
 

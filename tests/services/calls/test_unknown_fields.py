@@ -15,7 +15,8 @@ from stretto.client.calls import Calls
 from stretto.core.cluster_version import Since
 from stretto.core.state_machine import FAILURE, encode
 from stretto.services.calls.stamps import Stamper
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine, newest
 
 LACKING = "(?i)the replicas lack the field 'quantity' of Order in an argument of place.*restart them"
 

@@ -9,7 +9,8 @@ from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Locks, Queues, RateLimits, Records, locks
 from stretto.core.state_machine import OUT_OF_MEMORY
 from stretto.services.changes.growth import growth_of, size_of
-from stretto.services.service import ServiceCodec, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import newest
 from stretto.transactions.participant import Participant, Piece
 
 

@@ -21,7 +21,8 @@ from stretto.core.state_machine import FAILURE
 from stretto.core.write_digest import DIGEST_MASK
 from stretto.services import containers
 from stretto.services.changes import write_digest
-from stretto.services.service import ServiceCodec, ServiceMachine, newest
+from stretto.services.codec import ServiceCodec
+from stretto.services.service import ServiceMachine, newest
 
 
 @pytest.fixture(params=["C", "Python"], autouse=True)

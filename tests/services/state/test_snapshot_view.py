@@ -8,8 +8,10 @@ import pytest
 
 from stretto.core.state_machine import Copy, CopyRefill, LargeMachine, NullMachine, past_of, refill_of
 from stretto.services import containers
+from stretto.services.codec import ServiceCodec
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
-from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
+from stretto.services.definition import Service, operation
+from stretto.services.service import ServiceMachine
 from stretto.services.state import sharded_dict
 
 

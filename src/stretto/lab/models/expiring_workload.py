@@ -3,7 +3,7 @@
 from random import Random
 
 from stretto.lab.models.expiring import ExpiringRecords
-from stretto.services.service import ServiceCodec
+from stretto.services.codec import ServiceCodec
 
 _encode = ServiceCodec(ExpiringRecords).encode
 _MAX_KEYS = 20
