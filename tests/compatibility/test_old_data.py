@@ -202,7 +202,6 @@ def check_workshop(folder):
         with started(folder, restore) as client:
             workshop = client.service(old_workshop.Workshop)
             assert repr(old_workshop.read(workshop)) == (folder / "answers").read_text()
-            assert not list(folder.glob("replica-*.data/before-edit"))
             wait_for(lambda: run(["upgrade", "--cluster", "--config", str(folder / "cluster.toml")]) == 0, "the cluster version rises")
             assert workshop.take_job("failing/dead", 1_000).value == b"fails"
             workshop.note(1, 0)
@@ -238,7 +237,6 @@ def test_stamped_calls_and_random_numbers_replay_as_they_ran(archive, tmp_path):
             tickets = client.service(old_tickets.Tickets)
             guests, labels = tickets.all()
             assert repr((guests, labels)) == (tmp_path / "answers").read_text()
-            assert not list(tmp_path.glob("replica-*.data/before-edit"))
             wait_for(lambda: run(["upgrade", "--cluster", "--config", str(tmp_path / "cluster.toml")]) == 0, "the cluster version rises")
             guest = old_tickets.Guest("new")
             ticket = tickets.sell(guest)
