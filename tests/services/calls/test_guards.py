@@ -3,7 +3,8 @@
 import asyncio
 import logging
 import time
-from functools import wraps
+from functools import partial, partialmethod, wraps
+from types import MethodType
 
 import pytest
 
@@ -87,6 +88,90 @@ def test_another_decorator_does_not_hide_a_guard(decorate):
 
     with calling_as("cron"), pytest.raises(NotPermitted):
         local(Closed).last()
+
+
+class Traced:
+    """A decorator that copies no attributes."""
+
+    def __init__(self, function):
+        self.function = function
+
+    def __get__(self, service, owner=None):
+        return MethodType(self.function, service)
+
+
+@pytest.mark.parametrize("decorate", [Traced, partialmethod, partial, lambda method: without_wraps(Traced(logged(Traced(method))))])
+def test_a_guard_that_an_object_hides_is_a_defect(decorate):
+    class Closed(Phone):
+        permits = decorate(guard(lambda *arguments: False))
+
+    [defect] = ServiceMachine(Closed).user_code.defects()
+    assert defect.startswith("Closed.permits wraps a guard")
+
+
+def test_an_object_may_wrap_a_guard_that_is_asked():
+    class Closed(Phone):
+        permits = guard(lambda *arguments: False)
+        may_read = partialmethod(permits, "last")
+
+    with calling_as("cron"), pytest.raises(NotPermitted):
+        local(Closed).last()
+
+
+class Open(Phone):
+    @guard
+    def permits(self, method):
+        return True
+
+
+class Shut(Phone):
+    @guard
+    def permits(self, method):
+        return False
+
+
+class Opened(Shut):
+    def permits(self, method):
+        return True
+
+
+class ShutAgain(Shut):
+    def permits(self, method):
+        return False
+
+
+class Wrapped(Phone):
+    permits = Traced(guard(lambda *arguments: False))
+
+
+class Mixin:
+    def permits(self, method):
+        return True
+
+
+class Cooperative:
+    def permits(self, method):
+        return method != "dial" and super().permits(method)
+
+
+class Explicit:
+    def permits(self, method):
+        return Shut.permits(self, method)
+
+
+@pytest.mark.parametrize("bases", [(Open, Shut), (Mixin, Shut), (Opened, ShutAgain), (Open, Wrapped), (Cooperative, Open, Shut)])
+def test_a_guard_that_another_base_hides_is_a_defect(bases):
+    [defect] = ServiceMachine(type("Both", bases, {})).user_code.defects()
+    assert defect.startswith(f"{bases[-2].__name__}.permits hides the guard {bases[-1].__name__}.permits")
+
+
+@pytest.mark.parametrize(
+    ("bases", "members"),
+    [((Cooperative, Shut), {}), ((Explicit, Shut), {}), ((Shut, Mixin), {}), ((Open, Shut), {"permits": lambda self, method: False})],
+)
+def test_a_guard_that_is_called_or_overridden_is_not_hidden(bases, members):
+    with calling_as("cron"), pytest.raises(NotPermitted):
+        local(type("Both", bases, members)).last()
 
 
 def test_a_services_own_refusal_reaches_the_client_as_itself():

@@ -75,6 +75,13 @@ def scan(sources, body):
     return clock_warnings(sources.load(SOURCE + indent(body, " " * 8), HELPERS))
 
 
+def test_a_clock_in_a_query_is_a_defect_that_excuses_no_different_writes(sources):
+    instance = ServiceInstance(sources.load(SOURCE + "        pass", HELPERS))
+    [defect] = clock_scan.source_defects(instance)
+    assert defect.startswith("App.age: time.time()")
+    assert clock_scan.clock_warnings(instance) == ()
+
+
 @pytest.mark.parametrize(
     ("body", "named"),
     [
