@@ -32,7 +32,13 @@ class Price:
     cents: int
 
     def __post_init__(self):
-        self.cents += 50
+        self.cents = abs(self.cents)
+
+
+def refund():
+    price = Price(1)
+    price.cents = -1
+    return price
 
 
 @dataclass
@@ -142,9 +148,9 @@ def test_replica_reports_a_changed_object_from_then_on(code, name):
         ("act", ["self.publish('a', dict(b=1, a=1)); self.users[1] = User(dict(b=1, a=1))"], "an event of Shop is a dict"),
         ("send", [User({"b": 1, "a": 1})], "Shop.send: user.bought is a dict"),
         ("send", [Guest()], "Shop.send: user is of type Guest"),
-        ("send", [None, Price(1)], "Shop.send: price.cents is read back with another value"),
+        ("send", [None, refund()], "Shop.send: price.cents is read back with another value"),
         ("get", ["Guest(), None"], "Shop.get: result[...] is of type Guest"),
-        ("get", ["None, Price(1)"], "Shop.get: result[...].cents is read back with another value"),
+        ("get", ["None, refund()"], "Shop.get: result[...].cents is read back with another value"),
     ],
 )
 def test_one_warning_names_the_difference(shop, method, arguments, text):
