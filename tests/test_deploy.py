@@ -43,6 +43,10 @@ def test_unit_and_containers_have_a_memory_limit_and_no_swap():
         assert services[member.host]["mem_limit"] == services[member.host]["memswap_limit"]
 
 
+def test_unit_outlives_a_probe_that_runs_out_of_memory():
+    assert "\nOOMPolicy=continue\n" in (DEPLOY / "stretto@.service").read_text(encoding="utf-8")
+
+
 def test_unit_starts_after_the_clock_is_set():
     [after] = re.findall(r"^After=(.*)", (DEPLOY / "stretto@.service").read_text(encoding="utf-8"), re.MULTILINE)
     assert "time-sync.target" in after.split()

@@ -105,9 +105,9 @@ class Project:
 
     def deploy(self, source, options="", status=0, after_probe=lambda: None):
         def probe(*arguments, probe=deploy._probe):
-            start_s = probe(*arguments)
+            probed = probe(*arguments)
             after_probe()
-            return start_s
+            return probed
 
         self.edit(source)
         with self._monkeypatch.context() as patch:
@@ -170,6 +170,47 @@ def test_a_watcher_outlasts_a_deployment_and_sees_what_the_new_code_returns(proj
         assert changed.result(60) == [100]
 
 
+def test_an_import_that_forks_and_starts_a_thread_leaves_nothing_behind(project, start_python):
+    busy = """
+import signal, sys, threading
+if {"deploy", "replica"} & {*sys.argv}:
+    if (child := os.fork()) == 0:
+        os.closerange(0, 1024)
+        signal.pause()
+    with open("forks", "a") as file:
+        print(child, file=file)
+if "deploy" in sys.argv:
+    threading.Thread(target=threading.Event().wait).start()
+"""
+
+    def alive():
+        stats = (Path(f"/proc/{pid}/stat") for pid in Path("forks").read_text().split())
+        return [int(stat.parent.name) for stat in stats if stat.exists() and ") Z " not in stat.read_text()]
+
+    project.start()
+    try:
+        for source in (SHOP, DEARER):
+            project.edit(source + busy)
+            command = start_python("-m", "stretto", "deploy")
+            assert "deployed code" in command.communicate(timeout=120)[0]
+            assert command.returncode == 0
+        assert alive() == [int(Path("forks").read_text().split()[-1])]  # that of the serving code
+    finally:
+        for pid in alive():
+            os.kill(pid, signal.SIGKILL)
+
+
+def test_an_interrupted_switch_says_what_has_become_of_the_deployment(project, monkeypatch):
+    def interrupt(*arguments):
+        raise KeyboardInterrupt
+
+    project.start()
+    for step, outcome in [("status_or_silent", "nothing is deployed"), ("ask_leader", "the leader may have begun")]:
+        with monkeypatch.context() as patch:
+            patch.setattr(deploy, step, interrupt)
+            assert f"interrupted: {outcome}" in project.deploy(DEARER, status=130)
+
+
 def without_spare_memory(*arguments):
     status, inspection = inspect_replica(*arguments)
     return status, msgspec.structs.replace(inspection, spare_bytes=0)
@@ -198,12 +239,13 @@ def test_bad_edits_are_refused_while_the_old_code_serves(project, monkeypatch):
     Path("elsewhere/edited_app.py").write_text(DEARER + "# only on this machine")
     with monkeypatch.context() as patch:
         patch.syspath_prepend("elsewhere")
-        assert "install the same files" in project.deploy(DEARER, status=1)
+        assert f"in {Path('edited_app.py').resolve()}, and this machine has code" in project.deploy(DEARER, status=1)
         assert "fits the data" in project.deploy(SHOP, "--check")
     with monkeypatch.context() as patch:
         patch.setattr(deploy, "inspect_replica", without_spare_memory)
         bulky = SHOP.replace("fee: int = 0", "fee: int = 0\n    terms: str = 'x' * 500_000")
         assert "MB more memory, and replica 0 has 0 MB to spare" in project.deploy(bulky, "--break-clients", status=1)
+        assert "the imports would need 5" in project.deploy(SHOP + "TABLE = b'x' * 55_000_000", status=1)
     with monkeypatch.context() as patch:
         patch.setattr("stretto.maintenance.rehearsal._LOADS_IN_PAUSE", 1e9)
         assert "warning: calls time out after" in project.deploy(DEARER, "--check")

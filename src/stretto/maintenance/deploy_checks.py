@@ -16,7 +16,7 @@ from stretto.core.deployment import Deployment
 from stretto.core.errors import ApplicationError, ConfigurationError, StrettoError
 from stretto.core.user_code import list_defects
 from stretto.maintenance.backup import make_backup
-from stretto.maintenance.rehearsal import rehearse
+from stretto.maintenance.rehearsal import Costs, rehearse
 from stretto.maintenance.reporter import Reporter
 from stretto.runtime.admin.deployment import Inspection
 from stretto.runtime.admin.member_status import MemberStatus
@@ -28,6 +28,8 @@ from stretto.services.service import ServiceMachine
 
 _ESTIMATE_ERROR = 0.05
 """The share by which two estimates of one state's size may differ."""
+_SMALL_IMPORT_BYTES = 8 << 20
+"""An import that grows by less is deployed even during a memory alarm, which the edit may be meant to end."""
 
 
 class Refused(StrettoError):
@@ -128,8 +130,8 @@ class Edit:
                 if faults:  # all at once, since one consent covers them all
                     raise Refused(". Besides, ".join(faults))
 
-    def rehearse(self, load: Callable[[], ClusterConfig], reporter: Reporter, *, restarts: bool) -> float:
-        """Try the code on a copy of the state. Returns the pause that the state will cause, in seconds.
+    def rehearse(self, load: Callable[[], ClusterConfig], reporter: Reporter, *, restarts: bool) -> Costs:
+        """Try the code on a copy of the state.
 
         `load` gives the configuration with the current members. `restarts`: the replicas will restart even if the code is unchanged.
         """
@@ -143,14 +145,19 @@ class Edit:
                 raise Refused(f"this code cannot load the data: {error}") from None
             except ApplicationError as error:
                 raise Refused(f"`upgrade` fails on the present data: {error}") from None
-        for index, (_, inspection) in self._running.items():
-            growth = costs.peak_bytes - inspection.size_bytes
+        self.judge_memory(costs, {index: each.inspection for index, each in self._running.items()})
+        return costs
+
+    def judge_memory(self, costs: Costs, inspections: dict[int, Inspection]) -> None:
+        """Refuse code that leaves no room for the data. Its import counts once the replicas have probed it."""
+        for index, inspection in inspections.items():
+            import_bytes = inspection.import_bytes if inspection.import_bytes > _SMALL_IMPORT_BYTES else 0
+            growth = costs.peak_bytes - inspection.size_bytes + import_bytes
             if growth > max(inspection.spare_bytes, _ESTIMATE_ERROR * costs.peak_bytes):
                 raise Refused(
-                    f"the data would need {growth / 1e6:.0f} MB more memory, and replica {index} has"
-                    f" {max(0, inspection.spare_bytes) / 1e6:.0f} MB to spare; raise its limit, or delete data"
+                    f"the data{' and the imports' * bool(import_bytes)} would need {growth / 1e6:.0f} MB more memory, and replica {index}"
+                    f" has {max(0, inspection.spare_bytes) / 1e6:.0f} MB to spare; raise its limit, or delete data"
                 )
-        return costs.pause_s
 
     def _judge_disks(self, size_bytes: int) -> None:
         """Without a final checkpoint, the new code would refuse the log. The ballast may be too small: short calls can store much."""

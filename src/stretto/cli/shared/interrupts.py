@@ -1,12 +1,35 @@
-"""How signals stop a command."""
+"""How a command ends: by signals, and despite the threads of a user's service."""
 
 import os
 import signal
+import sys
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import FrameType
 
 from stretto.core.platforms import IS_WINDOWS
+
+_THREADS_EXIT_S = 2.0
+"""How long the end of a command waits for threads."""
+
+
+def abandon_threads_at_exit(status: int) -> None:
+    """Exit with this status soon, even if the import of a service has started a thread for which Python would wait for ever."""
+
+    def has_threads() -> bool:
+        return any(not each.daemon and each is not threading.main_thread() for each in threading.enumerate())
+
+    def exit_despite_threads() -> None:
+        if has_threads():
+            with suppress(OSError, ValueError):
+                sys.stdout.flush()
+            os._exit(status)
+
+    if has_threads():
+        timer = threading.Timer(_THREADS_EXIT_S, exit_despite_threads)
+        timer.daemon = True
+        timer.start()
 
 
 def obey_sigterm_as_init() -> None:

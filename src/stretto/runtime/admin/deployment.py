@@ -28,6 +28,12 @@ class ProbeResult(msgspec.Struct, frozen=True):
     """The `fixed_settings` of its configuration file."""
     cluster_digest: bytes = b""
     """That of the same file. It also covers the number of members, which may since have changed in the running cluster."""
+    file: str = ""
+    """That of the service's module, without links."""
+    added_virtual_bytes: int = 0
+    """By how much the child's address space after the import exceeds that of the replica after its own import."""
+    added_resident_bytes: int = 0
+    """The same for the memory in use."""
 
 
 def fixed_settings(config: ClusterConfig) -> dict[str, str]:
@@ -54,6 +60,15 @@ class Inspection(msgspec.Struct, frozen=True):
     """Whether the running code seems to use its caller."""
     unnamed_sessions: int = 0
     """The sessions of keys whose calls would fail if it did."""
+    is_limit_virtual: bool = False
+    """Whether `spare_bytes` counts address space."""
+
+    @property
+    def import_bytes(self) -> int:
+        """The further memory that the import of the installed files takes; 0 before the probe has ended."""
+        if self.probe is None:
+            return 0
+        return self.probe.added_virtual_bytes if self.is_limit_virtual else self.probe.added_resident_bytes
 
 
 def inspect_replica(config: ClusterConfig, index: int, nonce: bytes = b"") -> tuple[MemberStatus, Inspection | None]:

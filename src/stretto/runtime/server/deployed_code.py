@@ -49,7 +49,8 @@ def inspect(host: NodeHost, process: OwnProcess | None, nonce: bytes) -> Inspect
     probe = _judged(process.probe(nonce), host.config) if process is not None and nonce else None
     max_checkpoint_bytes = 0 if host.disk is None else host.disk.max_final_bytes()
     callers = getattr(machine, "reads_caller", False), getattr(node.state, "count_unnamed_sessions", int)()
-    return Inspection(types, size_bytes, host.memory.spare_bytes, max_checkpoint_bytes, process is not None, probe, *callers)
+    memory = host.memory
+    return Inspection(types, size_bytes, memory.spare_bytes, max_checkpoint_bytes, process is not None, probe, *callers, memory.is_virtual)
 
 
 def _judged(probe: ProbeResult | None, running: ClusterConfig) -> ProbeResult | None:
