@@ -1,13 +1,19 @@
 #!/usr/bin/env bash
 # Measures every figure of performance.md and the paper's figures on real processes, and draws their pictures.
-# Run it as root on an idle machine. It needs what .ci/run installs: PostgreSQL, Redis, etcd, their clients, and the packages of tests/redis/node.
+# Run it as root on an idle machine. It needs micromamba, and what .ci/run installs: the peers' clients and the packages of tests/redis/node.
 set -u
 cd "$(dirname "$0")" || exit
 trap 'exit 130' INT
 results=$(mktemp -d)
 delays=$results/delays.json
-trap 'rm -r "$results"' EXIT
+peers=$(mktemp -d)
+trap 'rm -r "$results" "$peers"' EXIT
 status=0
+
+# A distribution's servers may be years old. PostgreSQL runs as the user nobody, who must be able to reach its programs.
+chmod 755 "$peers"
+micromamba create --quiet --yes --prefix "$peers/conda" --channel conda-forge 'redis-server>=8' 'postgresql>=18' etcd || exit
+PATH=$peers/conda/bin:$PATH
 
 run() {
     echo "\$ stretto $*"

@@ -55,8 +55,8 @@ class Postgres(Servers):
             command = [*as_user, "postgres", "-D", f"{directory}/data", *(f"--{setting}" for setting in settings + own)]
             # After SIGKILL, its shared memory would stay allocated.
             self.processes = [*self.processes, host.start("postgres", command, stop_signal=signal.SIGQUIT)]
-            versions = self.wait_for(self._client, probes.postgres_ready, self.target, index)
-        self.description = f"PostgreSQL {versions[0]} through psycopg {versions[1]}, with {standbys} synchronous standbys, of which "
+            release, clients = self.wait_for(self._client, probes.postgres_ready, self.target, index)
+        self.description = f"PostgreSQL {release} through {clients}, with {standbys} synchronous standbys, of which "
         self.description += f"{standbys // 2} must acknowledge{'' if on_disk else ', without fsync'}; its reads are not linearizable"
 
     def in_form(self, name: str) -> Postgres:

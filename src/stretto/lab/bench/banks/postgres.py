@@ -1,10 +1,14 @@
-"""The bank in PostgreSQL, through psycopg: prepared statements, binary results, and a connection for each concurrent caller."""
+"""The bank in PostgreSQL: prepared statements, binary results, and a connection for each concurrent caller.
+
+Blocking callers use psycopg. Tasks use asyncpg, which takes less CPU time than psycopg's asynchronous connections.
+"""
 
 from collections.abc import Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+lazy import asyncpg
 lazy import psycopg
 
 from stretto.core.errors import StrettoError
@@ -61,10 +65,13 @@ _PAY: dict[str, Statements] = {
 }
 
 
-def _open(target: Target, kind: Any, **options: Any) -> Any:
-    address = {"host": target["host"], "port": target["port"], "user": "bench", "password": target["password"], "dbname": "postgres"}
-    address["options"] = f"-csearch_path={target.get('form', 'public')}"  # each form has a schema of its own
-    return kind.connect(**address, sslmode="disable", gssencmode="disable", autocommit=True, **options)
+def _login(target: Target) -> dict[str, Any]:
+    return {"host": target["host"], "port": target["port"], "user": "bench", "password": target["password"]}
+
+
+def _open(target: Target, **options: Any) -> Any:
+    options["options"] = f"-csearch_path={target.get('form', 'public')}"  # each form has a schema of its own
+    return psycopg.connect(**_login(target), dbname="postgres", sslmode="disable", gssencmode="disable", autocommit=True, **options)
 
 
 def connect(target: Target) -> Any:
@@ -74,7 +81,7 @@ def connect(target: Target) -> Any:
         try:
             cursor = idle.pop()
         except IndexError:
-            cursor = _open(target, psycopg.Connection, prepare_threshold=0, cursor_factory=psycopg.RawCursor).cursor(binary=True)
+            cursor = _open(target, prepare_threshold=0, cursor_factory=psycopg.RawCursor).cursor(binary=True)
         for text, positions in statements:
             if cursor.execute(text, [arguments[position] for position in positions]).rownumber is not None:
                 cursor.fetchone()
@@ -85,14 +92,15 @@ def connect(target: Target) -> Any:
 
 async def connect_async(target: Target) -> Any:
     idle: list[Any] = []
-    open_another = partial(_open, target, psycopg.AsyncConnection, prepare_threshold=0, cursor_factory=psycopg.AsyncRawCursor)
+    open_another = partial(
+        asyncpg.connect, **_login(target), database="postgres", ssl=False, server_settings={"search_path": target["form"]}
+    )
 
     async def run(statements: Statements, *arguments: int) -> None:
-        cursor = idle.pop() if idle else (await open_another()).cursor(binary=True)
+        connection = idle.pop() if idle else await open_another()
         for text, positions in statements:
-            if (await cursor.execute(text, [arguments[position] for position in positions])).rownumber is not None:
-                await cursor.fetchone()
-        idle.append(cursor)
+            await connection.fetchval(text, *[arguments[position] for position in positions])
+        idle.append(connection)
 
     return SimpleNamespace(pay=partial(run, _PAY[target["form"]]), balance=partial(run, _BALANCE))
 
@@ -100,7 +108,7 @@ async def connect_async(target: Target) -> Any:
 def execute(target: Target, text: str) -> list[Any]:
     """Run SQL on a connection of its own. Returns the first row, if there is one. Raises StrettoError."""
     try:
-        with _open(target, psycopg.Connection) as connection:
+        with _open(target) as connection:
             cursor = connection.execute(text)
             return [] if cursor.rownumber is None else list(cursor.fetchone())
     except psycopg.Error as error:
