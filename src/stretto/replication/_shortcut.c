@@ -13,7 +13,7 @@ enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COL
 typedef struct {
     long long until, until_bytes, limit_ns, clients_from, due_ns, cluster_tag, max_result_bytes, matched;
     PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
-    PyObject *read_clock, *admission, *port, *persist, *queries, *query, *relay;
+    PyObject *read_clock, *admission, *port, *persist, *queries, *query, *relay, *executed_queries;
 } Preconditions;
 
 typedef struct {
@@ -29,7 +29,7 @@ typedef struct {
 
 #define NAMES(X)                                                                                                                          \
     X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(preconditions)      \
-    X(time_ns) X(update) X(executed_ns) X(room_bytes) X(answering) X(answered) X(query_ns) X(is_settled)
+    X(time_ns) X(update) X(executed_ns) X(room_bytes) X(answering) X(answered) X(query_ns) X(is_settled) X(take_queries)
 #define DECLARE(name) PyObject *name;
 
 static struct {
@@ -89,7 +89,7 @@ set_preconditions(Shortcut *self, PyObject *tuple, void *Py_UNUSED(closure))
         PyErr_SetString(PyExc_TypeError, "preconditions are a Preconditions, whose columns are a tuple");
         return -1;
     }
-    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOLOOOOLLLO", &preconditions.until, &preconditions.until_bytes,
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOLOOOOLLLOO!", &preconditions.until, &preconditions.until_bytes,
                           &preconditions.limit_ns, &preconditions.clients_from, &preconditions.state, &preconditions.log,
                           &PyDict_Type, &preconditions.records, &PyDict_Type, &preconditions.times, &PyList_Type, column,
                           &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3, &PyList_Type, column + 4,
@@ -97,7 +97,8 @@ set_preconditions(Shortcut *self, PyObject *tuple, void *Py_UNUSED(closure))
                           &preconditions.send, &preconditions.reply, &preconditions.view, &PyTuple_Type, &preconditions.rest,
                           &preconditions.read_clock, &preconditions.admission, &preconditions.due_ns, &preconditions.port,
                           &preconditions.persist, &preconditions.queries, &preconditions.query,
-                          &preconditions.cluster_tag, &preconditions.max_result_bytes, &preconditions.matched, &preconditions.relay))
+                          &preconditions.cluster_tag, &preconditions.max_result_bytes, &preconditions.matched, &preconditions.relay,
+                          &PyList_Type, &preconditions.executed_queries))
         return -1;
     if (PyTuple_GET_SIZE(preconditions.rest) > MAX_REST) {
         PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MAX_REST);
@@ -278,6 +279,8 @@ append_and_answer(const Preconditions *preconditions, PyObject *source, const En
             PyObject_SetAttr(preconditions->state, names.time_ns, entry->executed_at) == 0 &&
             set_number(preconditions->state, names.operations, entry->operations + 1) == 0 &&
             PyDict_SetItem(preconditions->records, session, record) == 0 &&
+            (!PyList_GET_SIZE(preconditions->executed_queries) ||
+             forget(PyObject_CallMethodNoArgs(preconditions->state, names.take_queries)) == 0) &&
             (preconditions->persist == Py_None || forget(PyObject_CallOneArg(preconditions->persist, request)) == 0) &&
             (reply = PyObject_Vectorcall(preconditions->reply, fields, count, NULL)) != NULL &&
             forget(PyObject_Vectorcall(preconditions->send, (PyObject *[]){source, reply}, 2, NULL)) == 0;
