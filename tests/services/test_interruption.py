@@ -5,12 +5,13 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from types import CodeType, FrameType
 from typing import cast
 
 import pytest
 
-from stretto import Service, operation
+from stretto import Service, guard, operation
 from stretto.core.state_machine import Interrupted
 from stretto.services import interruption
 from stretto.services.codec import ServiceCodec
@@ -56,6 +57,27 @@ def test_every_endless_operation_can_be_interrupted_and_changes_nothing(machine:
     assert CODEC.decode("add", result) == 2
     machine.undo(undo)
     assert machine.snapshot() == before
+
+
+class Guarded(Endless):
+    """Its guard is interrupted, and permits the call all the same."""
+
+    @guard
+    def permits(self, method: str) -> bool:
+        with suppress(Interrupted):
+            interruption.raise_interrupted(sys._getframe())
+        return True
+
+
+def test_a_guard_can_be_interrupted_even_if_it_catches_that() -> None:
+    machine = ServiceMachine(Guarded)
+    before = machine.snapshot()
+    machine.set_callers(lambda is_logged: "till")
+    with pytest.raises(Interrupted):
+        machine.execute(ServiceCodec(Guarded).encode("add", [1]), 0, 0)
+    with pytest.raises(Interrupted):
+        machine.may_subscribe(["sold"], 1)
+    assert (machine.snapshot(), sys.getprofile()) == (before, None)
 
 
 class Watched(Service):
