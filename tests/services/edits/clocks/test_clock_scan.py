@@ -283,6 +283,56 @@ def test_a_lazy_import_that_no_operation_names_is_not_executed(sources):
     local(sources.load(source, {"edited_web.py": "raise SystemExit"}))
 
 
+RECORDS = """\
+import dataclasses, functools, logging, time, stretto
+
+@functools.lru_cache(maxsize=1)
+def first_seen():
+    return time.time()
+
+@dataclasses.dataclass
+class Order:
+    at: float = 0.0
+    def touch(self):
+        self.at = time.time()
+    @property
+    def age(self):
+        return time.time() - self.at
+    @functools.cached_property
+    def read_at(self):
+        return time.time()
+    @property
+    def expiry(self):
+        return time.time() + 60
+
+@dataclasses.dataclass
+class Offer:
+    expiry: float
+    def is_open(self):
+        return time.time() < self.expiry
+
+class App(stretto.Service):
+    def __init__(self):
+        self.orders = stretto.Map[int, Order]()
+    @stretto.operation
+    def run(self, offer: Offer) -> float:
+        order = self.orders[1]
+        """
+
+
+@pytest.mark.parametrize(
+    "body", ["return first_seen()", "self.orders[1].touch()", "return order.age", "return order.read_at", "return offer.is_open()"]
+)
+def test_a_clock_in_a_cached_function_or_a_records_method_is_named(sources, body):
+    [warning] = clock_warnings(sources.load(RECORDS + body))
+    assert warning.startswith("App.run: time.time()")
+
+
+@pytest.mark.parametrize("body", ["return order.at", "return offer.expiry", "logging.info('%f %f', order.age, first_seen())"])
+def test_a_records_clock_that_only_clients_or_logs_use_is_ignored(sources, body):
+    assert clock_warnings(sources.load(RECORDS + body)) == ()
+
+
 def with_field(sources, field):
     head = "import datetime, pydantic, typing, edited_helpers\nfrom edited_times import LOADED as AT\nSTARTED = edited_helpers.now()\n"
     others = {**HELPERS, "edited_times.py": "import time\nLOADED = time.time()"}
@@ -346,4 +396,4 @@ def test_the_examples_get_no_warning(sources):
     services = [(text, name) for text in texts.values() for name in re.findall(r"^class (\w+)\(.*Service\)", text, re.MULTILINE)]
     assert services
     for text, name in services:
-        assert clock_warnings(sources.load(f"{text}\nApp = {name}")) == ()
+        assert clock_scan.source_defects(ServiceInstance(sources.load(f"{text}\nApp = {name}"))) == ()

@@ -1,16 +1,18 @@
 """Resolves the names in a function without running it. Its imports are executed, but no property, lazy proxy or module `__getattr__`."""
 
 import ast
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, cached_property, partial
 from random import Random
-from types import CodeType, FunctionType, GetSetDescriptorType, MethodType, ModuleType
+from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
 from stretto.services.edits.project import NOT_USERS
 from stretto.services.late_imports import codes_in, finish_lazy_imports, finish_submodules, resolved
+
+_CACHED: Any = type(cache(int))
 
 
 class Scope:
@@ -46,6 +48,20 @@ class Scope:
                 with suppress(Exception):  # the function gets that error too
                     exec(compile(ast.Module([node], []), self._code.co_filename, "exec"), self._globals, self._locals)
 
+    def add_aliases(self, tree: ast.AST) -> None:
+        """Bind the local variables that are assigned only once, if their value is known."""
+        nodes = [*ast.walk(tree)]
+        stores = Counter(node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load))
+        stores.update(node.arg for node in nodes if isinstance(node, ast.arg))
+        for node in nodes:
+            match node:
+                case ast.Assign([ast.Name(name)], value) if stores[name] == 1 and self.is_local(name):
+                    self._locals[name] = self.resolve(value)
+
+    def is_local(self, name: str) -> bool:
+        """Whether a name is a parameter or a variable of the function itself."""
+        return name in self._code.co_varnames or name in self._code.co_cellvars
+
     def owner_for(self, node: ast.AST) -> Any:
         """The owner of the method or property that an expression names."""
         return self._owner_within(self.resolve(node.value)) if isinstance(node, ast.Attribute) else self._owner
@@ -58,6 +74,8 @@ class Scope:
         match node:
             case ast.Name(name):
                 return resolved(ChainMap(self._locals, self._globals).get(name))
+            case ast.Call(ast.Name("type"), [ast.Name("self")]) | ast.Attribute(ast.Name("self"), "__class__"):
+                return self._class
             case ast.Attribute(ast.Call(ast.Name("super")), name) if self._locals.get("__class__") in self._class.__mro__:
                 bases = self._class.__mro__[self._class.__mro__.index(self._locals["__class__"]) + 1 :]
                 return next((vars(base)[name] for base in bases if name in vars(base)), None)
@@ -91,18 +109,28 @@ def attribute_of(holder: Any, name: str) -> Any:
 
 
 def unwrapped(value: Any) -> Any:
-    """The function behind a method, a property or a partial."""
+    """The function behind a method, a property, a partial or a cache."""
     if type(value) in (staticmethod, classmethod, MethodType):
-        return value.__func__
-    if type(value) is partial:
+        return unwrapped(value.__func__)
+    if type(value) in (partial, cached_property):
         return unwrapped(value.func)
-    return value.fget if type(value) is property else value
+    if type(value) is _CACHED:
+        return unwrapped(value.__wrapped__)
+    return unwrapped(value.fget) if type(value) is property else value
 
 
 def _members(holder: Any, names: set[str]) -> Iterator[Any]:
     if type(holder) is ModuleType:
         finish_submodules(holder, names)
-    return (resolved(namespace[name]) for namespace in _namespaces(holder) for name in namespace.keys() & names)
+    return (_value_in(holder, namespace[name]) for namespace in _namespaces(holder) for name in namespace.keys() & names)
+
+
+def _value_in(holder: Any, member: Any) -> Any:
+    """A slot stands for its content, and a lazy import for what it imports."""
+    if type(member) is MemberDescriptorType and not is_class(holder):
+        with suppress(AttributeError, TypeError):  # the slot is empty, or of another class
+            return member.__get__(holder)
+    return resolved(member)
 
 
 def _namespaces(value: Any) -> list[Mapping[str, Any]]:
