@@ -21,6 +21,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Thread
+from unittest.mock import patch
 
 import msgspec
 
@@ -29,7 +30,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b", "2ecfb0f4", "ec8c54a0", "2ffcaeb6")
+COMMITS = ("e079fa5", "a670420", "4cfde485", "a03af3d6", "feadf7aa", "862ba259", "af12ce3b", "2ecfb0f4", "ec8c54a0", "2ffcaeb6", "9fe7b87b")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 RECEIPTS = 20
@@ -132,6 +133,33 @@ def back_up(commit, folder):
     """Write the file `backup` beside the configuration of a running cluster, if that commit has backups."""
     if commit != "e079fa5":
         run("backup", "make", Path(folder, "backup"), "--config", Path(folder, "cluster.toml"))
+
+
+@contextmanager
+def imported_first():
+    """An empty directory, from which the processes that start meanwhile import before any other."""
+    with tempfile.TemporaryDirectory() as code, patch.dict(os.environ, PYTHONPATH=code + os.pathsep + os.environ["PYTHONPATH"]):
+        yield Path(code)
+
+
+def prepare_history(file, *names):
+    """Let the cluster of this file keep its history, which a test's replicas would delete otherwise, and make keys with these names."""
+    file.write_text(f"{file.read_text()}\n[history]\ndays = 36_500\n")
+    with chdir(file.parent):
+        for name in names:
+            run("keys", "client", name)
+
+
+@contextmanager
+def service_as(service, file, name):
+    """The service of the cluster in a file, called with the key of this name."""
+    with stretto.connect(msgspec.structs.replace(stretto.load_config(file), keys=str(file.with_name(f"{name}.keys")))) as cluster:
+        yield cluster.service(service)
+
+
+def keep_listing(file):
+    """Write the file `calls` beside the configuration of a stopped cluster, with the calls in the history of its first replica."""
+    file.with_name("calls").write_text(run("log", "calls", file.with_name("replica-0.data"), "--results", "--config", file))
 
 
 def keep(folder, name):
@@ -289,16 +317,8 @@ def make_history(commit, folder, is_killed):
     import old_tickets
 
     file = new_cluster(commit, folder, 38 + is_killed, "--service", "old_tickets:Tickets")
-    file.write_text(f"{file.read_text()}\n[history]\ndays = 36_500\n")  # or a test's replicas would delete it
-    with chdir(folder):
-        for name in ("shop", "office", "cron"):
-            run("keys", "client", name)
-
-    @contextmanager
-    def tickets_as(name):
-        with stretto.connect(msgspec.structs.replace(stretto.load_config(file), keys=str(Path(folder, f"{name}.keys")))) as cluster:
-            yield cluster.service(old_tickets.Tickets)
-
+    prepare_history(file, "shop", "office", "cron")
+    tickets_as = partial(service_as, old_tickets.Tickets, file)
     with running(folder), tickets_as("shop") as tickets:
         old_tickets.write(tickets, range(CHECKPOINT_OPERATIONS // 2))
     with running(folder):
@@ -313,7 +333,69 @@ def make_history(commit, folder, is_killed):
         back_up(commit, folder)
         if is_killed:
             kill(folder)
-    Path(folder, "calls").write_text(run("log", "calls", Path(folder, "replica-0.data"), "--results", "--config", file))
+    keep_listing(file)
+
+
+DIE_AT_RESTART = """
+import os, pathlib, signal
+if "STRETTO_HANDOVER" in os.environ:
+    pathlib.Path(__file__).with_name(f"{os.getpid()}.died").touch()
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+"""A `sitecustomize` that kills a replica between its old and its new code."""
+
+
+def make_deployed(commit, folder):
+    """A history with a deployment that has converted the data. The replicas are killed after more calls."""
+    from old_prices import Prices
+
+    file = new_cluster(commit, folder, 42, "--service", "old_prices:Prices")
+    with ready_to_deploy(file):
+        run("deploy", "--config", file)
+        with service_as(Prices, file, "office") as prices:
+            prices.reprice("item 1", 0.99)
+            prices.reprice("after the deployment", 12.5)
+            Path(folder, "answers").write_text(repr(prices.all()))
+        back_up(commit, folder)
+        kill(folder)
+    keep_listing(file)
+
+
+def make_deploying(commit, folder):
+    """A committed deployment whose code has never run. Replica 2 was stopped before it, and the others die at their restart."""
+    from stretto.runtime.local.cluster import LocalCluster
+
+    file = new_cluster(commit, folder, 43, "--service", "old_prices:Prices")
+    with imported_first() as site:
+        (site / "sitecustomize.py").write_text(DIE_AT_RESTART)
+        with ready_to_deploy(file):
+            shutil.copy(Path(folder, "before"), Path(folder, "answers"))
+            back_up(commit, folder)
+            LocalCluster(Path(folder)).end(2)
+            with subprocess.Popen([sys.executable, "-m", "stretto", "deploy", "--without", "2", "--config", file]) as deploy:
+                while len(list(site.glob("*.died"))) < 2:
+                    assert deploy.poll() is None
+                    time.sleep(0.05)
+                deploy.kill()
+    keep_listing(file)
+
+
+@contextmanager
+def ready_to_deploy(file):
+    """Run and fill a cluster with the first version of `old_prices`, and install the second. `before` has what the first one answers."""
+    import old_prices
+    import old_prices_v1
+
+    prepare_history(file, "shop", "office", "reports")
+    with imported_first() as code:
+        shutil.copy(old_prices_v1.__file__, code / "old_prices.py")
+        with running(file.parent):
+            with service_as(old_prices_v1.Prices, file, "shop") as prices:
+                for number in range(CHECKPOINT_OPERATIONS + 10):
+                    prices.reprice(f"item {number % 20}", number / 4)
+                file.with_name("before").write_text(repr(prices.all()))
+            shutil.copy(old_prices.__file__, code / "old_prices.py")
+            yield
 
 
 def make_receipts(commit, folder, is_killed):
@@ -460,6 +542,8 @@ OTHERS = {
     "history-killed": (since("2ffcaeb6"), partial(make_history, is_killed=True)),
     "receipts-stopped": (["2ffcaeb6"], partial(make_receipts, is_killed=False)),
     "receipts-killed": (["2ffcaeb6"], partial(make_receipts, is_killed=True)),
+    "deployed": (since("9fe7b87b"), make_deployed),
+    "deploying": (since("9fe7b87b"), make_deploying),
 }
 
 if __name__ == "__main__":

@@ -4,6 +4,8 @@ import json
 import os
 import re
 import shutil
+import subprocess
+import sys
 import tomllib
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
@@ -11,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 import old_batteries
+import old_prices_v1
 import old_shop
 import old_tickets
 import old_timers
@@ -27,9 +30,11 @@ from old_data import (
     connected,
     contents,
     protocols_of,
+    service_as,
     unpacked,
 )
 from old_payments import Payments
+from old_prices import Prices
 from old_receipts import Receipts
 from old_service import Everything
 
@@ -243,8 +248,8 @@ def test_stamped_calls_and_random_numbers_replay_as_they_ran(archive, tmp_path):
             assert tickets.all() == (sorted([*guests, (ticket, guest)]), labels)
 
 
-def check_history(folder, capsys):
-    """Today's listing begins with the recorded one, and a rewind gives the state before the first call of the key `cron`."""
+def check_listing(folder, capsys):
+    """Today's listing begins with the recorded one. Returns both, the recorded one first."""
 
     def calls_in(listing):
         calls = [json.loads(line) for line in listing.splitlines()]
@@ -252,15 +257,21 @@ def check_history(folder, capsys):
             call.pop("from", None)  # only release 0.8 lists it
         return [call | {"time": datetime.fromisoformat(call["time"])} for call in calls]  # a listing has the local time
 
-    data, config, rewound = str(folder / "replica-0.data"), ["--config", str(folder / "cluster.toml")], folder / "rewound.backup"
     recorded = calls_in((folder / "calls").read_text())
-    assert {call["key"] for call in recorded} == {"shop", "office", "cron"}
     capsys.readouterr()
-    assert run(["log", "calls", data, "--results", *config]) == 0
+    assert run(["log", "calls", str(folder / "replica-0.data"), "--results", "--config", str(folder / "cluster.toml")]) == 0
     listed = calls_in(capsys.readouterr().out)
     assert listed[: len(recorded)] == recorded
+    return recorded, listed
 
-    mistake = next(call["position"] for call in recorded if call["key"] == "cron")
+
+def check_history(folder, capsys):
+    """The listing names the keys, and a rewind gives the state before the first call of the key `cron`."""
+    recorded, listed = check_listing(folder, capsys)
+    assert {call["key"] for call in recorded if "method" in call} == {"shop", "office", "cron"}
+
+    data, config, rewound = str(folder / "replica-0.data"), ["--config", str(folder / "cluster.toml")], folder / "rewound.backup"
+    mistake = next(call["position"] for call in recorded if call.get("key") == "cron")
     assert run(["backup", "rewind", data, str(rewound), "--before", str(mistake), *config]) == 0
     state = read_backup(rewound, old_tickets.Tickets)
     assert repr((list(state["guests"].items()), list(state["labels"].items()))) == (folder / "before").read_text()
@@ -296,6 +307,36 @@ def test_a_history_is_listed_with_its_keys_and_rewound_before_and_after_the_upgr
             ticket = tickets.sell(old_tickets.Guest("new"))
         if not restore:
             assert check_history(tmp_path, capsys)[-1]["result"] == ticket
+
+
+def check_rewind_before_deployment(folder, capsys):
+    """With the code that the deployment has replaced, a rewind gives the state before it."""
+    recorded, _ = check_listing(folder, capsys)
+    [position] = [call["position"] for call in recorded if call.get("event") == "deployment"]
+    shutil.copy(old_prices_v1.__file__, folder / "old_prices.py")
+    rewind = ["backup", "rewind", "replica-0.data", "rewound.backup", "--before", str(position)]
+    subprocess.run([sys.executable, "-m", "stretto", *rewind], cwd=folder, check=True)
+    state = read_backup(folder / "rewound.backup", old_prices_v1.Prices)
+    prices = [(item, round(euros * 100), state["set_by"][item]) for item, euros in state["euros"].items()]
+    assert repr(prices) == (folder / "before").read_text()
+    for name in ("old_prices.py", "rewound.backup"):
+        (folder / name).unlink()
+
+
+@recordings("deployed", "deploying")
+def test_a_deployment_converts_the_data_once_and_keeps_the_guard_and_the_history(archive, tmp_path, capsys):
+    file = unpacked(archive, tmp_path) / "cluster.toml"
+    check_rewind_before_deployment(tmp_path, capsys)
+    for restore in sources(tmp_path):
+        with started(tmp_path, restore), service_as(Prices, file, "shop") as shop, service_as(Prices, file, "reports") as reports:
+            assert repr(reports.all()) == (tmp_path / "answers").read_text()
+            wait_for(lambda: run(["upgrade", "--cluster", "--config", str(file)]) == 0, "the cluster version rises")
+            shop.reprice("new", 1.5)
+            with pytest.raises(stretto.NotPermitted):
+                reports.reprice("new", 0.0)
+            assert ("new", 150, "shop") in reports.all()
+        if not restore:
+            check_rewind_before_deployment(tmp_path, capsys)
 
 
 @pytest.mark.thorough

@@ -113,7 +113,8 @@ def test_version_6_gives_the_outcomes_of_release_0_7(tmp_path):
 
 @pytest.mark.processes
 @pytest.mark.thorough
-def test_version_7_gives_the_outcomes_of_release_0_8(tmp_path):
-    log = outcomes(source_of("2ffcaeb6", tmp_path), 7)
+@pytest.mark.parametrize(("commit", "cluster_version"), [("2ffcaeb6", 7), ("9fe7b87b", 8)])
+def test_a_later_version_gives_the_outcomes_of_its_release(commit, cluster_version, tmp_path):
+    log = outcomes(source_of(commit, tmp_path), cluster_version)
     assert log
-    assert outcomes(ROOT, 7, log).splitlines() == log.splitlines()
+    assert outcomes(ROOT, cluster_version, log).splitlines() == log.splitlines()
