@@ -1,4 +1,4 @@
-"""A cluster of release 0.8 keeps the IDs that it has drawn from `self.random`, whichever release replays the draws."""
+"""A cluster of release 0.9 keeps the IDs that it has drawn from `self.random`, whichever release replays the draws."""
 
 import json
 import shutil
@@ -95,14 +95,14 @@ class Cluster(MixedCluster):
 
 
 def test_ids_survive_a_mixed_stage_crashes_the_rise_and_restores(tmp_path, tmp_path_factory):
-    old = compiled(source_of(RELEASES["0.8"], tmp_path_factory.mktemp("release")))
+    old = compiled(source_of(RELEASES["0.9"], tmp_path_factory.mktemp("release")))
     with closing(Cluster(tmp_path)) as cluster:
         cluster.bootstrap(old)
         cluster.spawn("client", old, "-c", CLIENT)
-        cluster.draw_at(7)
+        cluster.draw_at(8)
         for releases in ({0: ROOT}, {0: old, 1: ROOT, 2: ROOT}, {0: ROOT}):
             cluster.crash(releases)
-            cluster.draw_at(7)
+            cluster.draw_at(8)
 
         cluster.succeed("upgrade", "--cluster")
         cluster.draw_at(CLUSTER_VERSION)

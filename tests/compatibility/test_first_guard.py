@@ -1,4 +1,4 @@
-"""Every name stays right while a cluster of release 0.8 is upgraded and gets its first guard, and while keys are rotated."""
+"""Every name stays right while a cluster of release 0.9 is upgraded and gets its first guard, and while keys are rotated."""
 
 import json
 import subprocess
@@ -101,11 +101,16 @@ def cluster(tmp_path):
 
 
 def test_names_are_right_through_an_upgrade_and_a_deployment(cluster, tmp_path_factory, monkeypatch):
-    old = source_of(RELEASES["0.8"], tmp_path_factory.mktemp("release"))
+    old = source_of(RELEASES["0.9"], tmp_path_factory.mktemp("release"))
     cluster.install(PLAIN)
     cluster.do("keys client till")
     cluster.do("keys client reports")
-    cluster.bootstrap(old)
+    cluster.bootstrap(source_of("2ffcaeb6", tmp_path_factory.mktemp("release")))  # at its cluster version, sessions have no names
+    for index in range(3):
+        cluster.stop(index)
+    for index in range(3):
+        cluster.start(index, old)
+    cluster.wait_until_whole()
     early = cluster.client("till", old)
     for index in range(3):
         assert early("cards.issue('early')") == "anyone"
@@ -124,10 +129,9 @@ def test_names_are_right_through_an_upgrade_and_a_deployment(cluster, tmp_path_f
     cluster.do("deploy --break-clients")
     assert [each("cards.issue('till')") for each in (early, till, reports)] == ["NotActive", "till", "NotPermitted"]
     assert [each("cards.whoami()") for each in (early, till, reports)] == ["till", "till", "reports"]
-    assert reports("next(cluster.subscribe(after=0))") == "EventsMissed"
+    assert reports("next(cluster.subscribe(after=0))") == "NotPermitted"
     check_observer_and_gateway(cluster, monkeypatch)
     lines = [json.loads(line) for line in cluster.run(ROOT, "log", "calls", "0.data").stdout.splitlines()]
-    assert next(line["key"] for line in lines if "method" in line) == "till"  # release 0.8 has served it
     assert [set(line) - {"position", "time", "event"} for line in lines if line.get("event") == "upgrade"] == [{"cluster_version"}]
 
 

@@ -1,4 +1,4 @@
-"""Clusters of release 0.8 in memory, whose file now says "disk". No way to this release loses a call that a client has counted."""
+"""Clusters of release 0.9 in memory, whose file now says "disk". No way to this release loses a call that a client has counted."""
 
 import re
 import threading
@@ -95,7 +95,7 @@ class Cluster(MixedCluster):
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return source_of(RELEASES["0.8"], tmp_path_factory.mktemp("releases"))
+    return source_of(RELEASES["0.9"], tmp_path_factory.mktemp("releases"))
 
 
 @pytest.fixture

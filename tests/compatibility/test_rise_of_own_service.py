@@ -1,4 +1,4 @@
-"""A user's service whose records lack a default goes from release 0.6 through 0.8 to this one, with crashes, the rise and a restore."""
+"""A user's service whose records lack a default goes from release 0.6 through 0.9 to this one, with crashes, the rise and a restore."""
 
 import shutil
 import time
@@ -109,7 +109,7 @@ class Cluster(MixedCluster):
 
 
 def test_releases_agree_through_crashes_and_the_rise_and_a_restore_store_the_defaults(tmp_path, tmp_path_factory):
-    old = compiled(source_of(RELEASES["0.8"], tmp_path_factory.mktemp("release")))
+    old = compiled(source_of(RELEASES["0.9"], tmp_path_factory.mktemp("release")))
     with closing(Cluster(tmp_path)) as cluster:
         cluster.bootstrap(source_of("2ecfb0f4", tmp_path_factory.mktemp("release")))
         cluster.spawn("client", old, "-c", CLIENT)

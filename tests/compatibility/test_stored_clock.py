@@ -1,4 +1,4 @@
-"""A service that stores a clock, which release 0.8 ran, keeps its data under this release while it is unedited."""
+"""A service that stores a clock, which release 0.8 ran, keeps its data through 0.9 and under this release while it is unedited."""
 
 import json
 import shutil
@@ -77,9 +77,14 @@ class Cluster(MixedCluster):
 
 
 def test_a_stored_clock_survives_a_rolling_upgrade_a_crash_and_a_restore(tmp_path):
-    old = compiled(source_of(RELEASES["0.8"], tmp_path))
+    old = compiled(source_of(RELEASES["0.9"], tmp_path))
     with closing(Cluster(tmp_path)) as cluster:
-        cluster.bootstrap(old)
+        cluster.bootstrap(source_of("2ffcaeb6", tmp_path))  # no later release begins a cluster with this code
+        cluster.pay()
+        for index in range(3):
+            cluster.stop(index)
+        for index in range(3):
+            cluster.start(index, old)
         for index in range(3):
             cluster.pay()
             cluster.stop(index)

@@ -1,4 +1,4 @@
-"""Workers of 0.8 and of this release do jobs while the replicas are upgraded, and while the cluster version rises."""
+"""Workers of 0.9 and of this release do jobs while the replicas are upgraded, and while the cluster version rises."""
 
 from contextlib import closing
 
@@ -40,7 +40,7 @@ with stretto.connect("cluster.toml") as cluster, work(cluster, sys.argv[1] + " t
 
 
 def test_no_job_is_lost_in_a_rolling_upgrade(tmp_path):
-    old = source_of(RELEASES["0.8"], tmp_path)
+    old = source_of(RELEASES["0.9"], tmp_path)
     config = loopback_config(3, "adaptive", "stretto.batteries:Queues")
     config = replace(config, durability="disk", timeouts=Timeouts(request_timeout_ms=60_000))
     queues = [f"{release} {kind}" for release in ("old", "new") for kind in ("threads", "tasks")]
