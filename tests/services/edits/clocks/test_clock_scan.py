@@ -366,6 +366,12 @@ def test_a_default_within_an_annotation_is_named(sources):
     assert warning.startswith("the default of Note.at: ")
 
 
+def test_a_counter_as_a_default_factory_is_named(sources):
+    source = BOOKINGS.replace('"none"', '"none"\n    number: int = dataclasses.field(default_factory=itertools.count().__next__)')
+    [warning] = clock_warnings(sources.load("import itertools\n" + source))
+    assert warning.startswith("App.charge: the default_factory of Booking.number")
+
+
 def test_a_factory_that_no_operation_lets_run_is_ignored(sources):
     source = BOOKINGS.replace('= "none"', "= dataclasses.field(default_factory=lambda: time.ctime())")
     assert clock_warnings(sources.load(source)) == ()

@@ -4,25 +4,44 @@ Such a variable looks much like a flag or a set of seen keys, which are state. T
 """
 
 import ast
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import NamedTuple
 
 from stretto.services.edits.clocks.outputs import name_of
 from stretto.services.edits.clocks.variables import REMOVING, Change, Variables
 from stretto.services.lints.references import leads_to_container
 
 
-def fills_constant(function: ast.AST, variables: Variables, change: Change) -> bool:
-    """Whether a change is like `if table is None: table = load()`, so that every call would assign the same."""
+class Fill(NamedTuple):
+    """A block like `if table is None: table = load()` or `if n not in squares: squares[n] = n * n`. Every call would store the same."""
+
+    tested: ast.expr
+    """The variable in the condition."""
+    changes: list[Change]
+    flags: set[ast.expr]
+    """The targets that get a literal, as in `is_loaded = True`. Any other read of those would show whether the block has run."""
+    is_keyed: bool
+    """Whether calls fill different items. Then anything but the lookup of an item would show which."""
+
+
+def fills_in(function: ast.AST, variables: Variables) -> Iterator[Fill]:
+    """The blocks of a function that only fill variables at their first use."""
     for node in ast.walk(function):
         match node:
+            case ast.If(ast.Compare(key, [ast.NotIn()], [tested]), body, []):
+                keys = _whole_names(key, _assignments(ast.walk(function)))
             case ast.If(ast.Compare(tested, [ast.Is()]) | ast.UnaryOp(ast.Not(), tested), body, []):
-                inside = [part for statement in body for part in ast.walk(statement)]
-                if change.variable in variables.read_by(tested) and change.node in inside:
-                    is_flag = any(isinstance(value, ast.Constant) for value, targets in _assignments(inside) if change.node in targets)
-                    has_exit = any(isinstance(part, ast.Return | ast.Raise) for part in inside)
-                    inputs = _bound(set(ast.walk(function)).difference(inside)) - {name_of(tested), "self"}
-                    return not (is_flag or has_exit or inputs & _loaded(inside) or _may_use_state(inside, variables))
-    return False
+                keys = set()
+            case _:
+                continue
+        inside = [part for statement in body for part in ast.walk(statement)]
+        changes = [*filter(None, map(variables.changed_by, inside))]
+        outer = {name for name in _bound(set(ast.walk(function)).difference(inside)) if variables.is_local(name)} - {"self"}
+        is_isolated = outer.isdisjoint(_bound(inside) | _loaded(inside) - keys) and not _may_use_state(inside, variables)
+        has_exit = any(isinstance(part, ast.Return | ast.Raise | ast.Break | ast.Continue) for part in inside)
+        if is_isolated and not has_exit and any(change.variable in variables.read_by(tested) for change in changes):
+            flags = {target for value, targets in _assignments(inside) if isinstance(value, ast.Constant) for target in targets}
+            yield Fill(tested, changes, flags, is_keyed=bool(keys))
 
 
 def memoizes(function: ast.AST, live: Collection[ast.AST], variables: Variables, changes: Collection[Change]) -> bool:

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from stretto.services.edits.clocks.call_graph import RecordMethods, callees, entry_points, is_in_project
 from stretto.services.edits.clocks.liveness import body_of, live_nodes
-from stretto.services.edits.clocks.memos import fills_constant, memoizes
+from stretto.services.edits.clocks.memos import fills_in, memoizes
 from stretto.services.edits.clocks.outputs import Outputs
 from stretto.services.edits.clocks.scope import Scope, attribute_of, is_class, links_of, unwrapped
 from stretto.services.edits.clocks.source_trees import EXEMPTION, source_of, tree_of
@@ -50,6 +50,7 @@ class _Function:
         exempt = source_of(self.code.co_filename, function.__globals__).exempt_nodes(self.tree)
         self.nodes = [node for statement in body_of(self.tree) for node in ast.walk(statement) if node not in exempt]
         self.changes = [*filter(None, map(self.variables.changed_by, self.nodes))]
+        self.subscripted = {node.value for node in self.nodes if isinstance(node, ast.Subscript)}
         self.discarded = {node.value for node in self.nodes if isinstance(node, ast.Expr)}
         """The expressions whose values nothing uses."""
 
@@ -62,6 +63,9 @@ class _Function:
             if isinstance(node, ast.expr) and node in live and node not in receivers:
                 yield from ((variable, node) for variable in self.variables.read_by(node) if variable != updated.get(node))
 
+    def returned(self) -> list[ast.expr]:
+        return [node.value for node in self.nodes if isinstance(node, ast.Return) and node.value is not None]
+
     def _made_by(self, statement: ast.AST) -> Change | None:
         match statement:
             case ast.Assign([node]) | ast.AugAssign(node) | ast.AnnAssign(node) | ast.Delete([node]) | ast.Expr(node):
@@ -70,6 +74,22 @@ class _Function:
 
     def location(self, node: ast.expr) -> str:
         return f"{os.path.basename(self.code.co_filename)}:{node.lineno}"
+
+
+type _Changes = list[tuple[_Function, Change]]
+type _Reads = list[tuple[_Function, ast.expr]]
+
+
+def _is_filled(places: _Changes, reads: _Reads) -> bool:
+    """Whether a variable is only filled at its first use, and no read shows whether that has happened."""
+    fills = [fill for function, _ in places for fill in fills_in(function.tree, function.variables)]
+    own = [fill for fill in fills if any(change in fill.changes for _, change in places)]
+    if not all(any(change in fill.changes for fill in own) for _, change in places):
+        return False
+    others = [(function, node) for function, node in reads if all(node is not fill.tested for fill in own)]
+    if any(change.node in fill.flags for fill in own for _, change in places):
+        return not others
+    return not any(fill.is_keyed for fill in own) or all(node in function.subscripted for function, node in others)
 
 
 class _UnreadOutputs(Outputs):
@@ -103,7 +123,7 @@ class _Scanner:
         self._entries = [function for method in methods for function in self._parts_of(method, instance.service)]
 
     def findings(self) -> Iterator[str]:
-        changes: dict[Variable, list[tuple[_Function, Change]]] = {}
+        changes: dict[Variable, _Changes] = {}
         for function in dict.fromkeys(function for function, _ in self._reached(lambda function, is_result_used: set())):
             for change in function.changes:
                 changes.setdefault(change.variable, []).append((function, change))
@@ -111,7 +131,7 @@ class _Scanner:
             return
         reads = self._reads_of(set(changes))
         for variable, places in changes.items():
-            if variable in reads and not self._keeps_pure_result(places, {function for function, _ in reads[variable]}):
+            if variable in reads and not (_is_filled(places, reads[variable]) or self._is_memo(places, reads[variable])):
                 (writer, change), (reader, read) = places[0], reads[variable][0]
                 yield (
                     f"{ast.unparse(change.name)} is changed at {writer.location(change.node)} and read at {reader.location(read)}, but is"
@@ -119,25 +139,27 @@ class _Scanner:
                     f" with functools.cache. If the value reaches no data, result or event, end the line that changes it with `{EXEMPTION}`"
                 )
 
-    def _reads_of(self, changed: set[Variable]) -> dict[Variable, list[tuple[_Function, ast.expr]]]:
+    def _reads_of(self, changed: set[Variable]) -> dict[Variable, _Reads]:
         """The places at which the values of these variables reach more than output."""
         while True:
-            reads: dict[Variable, list[tuple[_Function, ast.expr]]] = {}
+            reads: dict[Variable, _Reads] = {}
             for function, is_result_used in self._reached(self._live_nodes):
                 for variable, node in function.reads(self._live_nodes(function, is_result_used)):
                     if variable in changed:
+                        reads.setdefault(variable, []).append((function, node))
+            for function in self._entries:
+                for node in function.returned():  # a result shows all attributes of its object
+                    for variable in (each for each in changed if each[0] == id(function.variables.value_of(node))):
                         reads.setdefault(variable, []).append((function, node))
             if reads.keys() <= self._read:
                 return reads
             self._read.update(reads)
             self._live.clear()
 
-    def _keeps_pure_result(self, places: list[tuple[_Function, Change]], readers: set[_Function]) -> bool:
-        if all(fills_constant(function.tree, function.variables, change) for function, change in places):
-            return True
+    def _is_memo(self, places: _Changes, reads: _Reads) -> bool:
         function = places[0][0]
         changes = [change for each, change in places if each is function]
-        is_private = all(each.code is function.code for each in readers.union(writer for writer, _ in places))
+        is_private = all(each.code is function.code for each, _ in (*places, *reads))
         return is_private and memoizes(function.tree, self._live_nodes(function, True), function.variables, changes)
 
     def _reached(self, live_in: Callable[[_Function, bool], set[ast.AST]]) -> list[tuple[_Function, bool]]:

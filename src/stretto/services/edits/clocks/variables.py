@@ -3,7 +3,7 @@
 import ast
 import gc
 from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
-from types import FunctionType, MethodWrapperType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from stretto.services.edits.clocks.outputs import name_of
@@ -15,7 +15,7 @@ from stretto.services.undo_log import Container
 type Variable = tuple[int, str]
 """The id of a namespace, and a name in it. With an empty name, the contents of a collection, an iterator or a closure's cell."""
 
-_MUTABLE = MutableMapping | MutableSequence | MutableSet | Iterator
+_MUTABLE = (MutableMapping, MutableSequence, MutableSet, Iterator)
 
 REMOVING = frozenset(("clear", "discard", "move_to_end", "pop", "popitem", "popleft", "remove"))
 _ADDING = frozenset(("add", "append", "appendleft", "extend", "extendleft", "insert", "setdefault", "update"))
@@ -51,8 +51,11 @@ class Variables:
         is_in_record = name_of(links[0]) == "self" and is_class(values[0])
         if is_in_record or name_of(links[0]) in self._inner_names or any(issubclass(type(value), Container) for value in values):
             return None
-        is_next = type(values[-1]) is MethodWrapperType and values[-1].__name__ == "__next__"  # as in `draw = count().__next__`
-        return values[-1].__self__ if is_next else values[-1]
+        return values[-1]
+
+    def is_local(self, name: str) -> bool:
+        """Whether a name belongs to one run of the function, or of a function within it."""
+        return self._scope.is_local(name) or name in self._inner_names
 
     def read_by(self, node: ast.AST) -> set[Variable]:
         """The variables whose change a name or an attribute would show."""
@@ -81,15 +84,13 @@ class Variables:
             case ast.Call(ast.Attribute(target, method)) if method in _CHANGING_METHODS:
                 change = self._change_within(target, node)
                 return change if change and (change.name is target or _has_plain_items(self.value_of(change.name))) else None
-            case ast.Call(function, []) if issubclass(type(self.value_of(function)), Iterator):
-                return self._change_within(function, node)
         return None
 
     def _binding(self, node: ast.Name | ast.Attribute) -> Variable | None:
         if isinstance(node, ast.Attribute):
             holder = self.value_of(node.value)
             return None if holder is None else (id(vars(holder) if type(holder) is ModuleType else holder), node.attr)
-        if self._scope.is_local(node.id) or node.id in self._inner_names:
+        if self.is_local(node.id):
             return None
         return (id(self._cells[node.id]), "") if node.id in self._cells else (id(self._globals), node.id)
 
