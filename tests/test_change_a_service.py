@@ -79,7 +79,7 @@ def test_conversion_is_deployed_and_then_deleted(tmp_path, start_stretto):
     with LocalCluster(tmp_path):
         stretto("cluster", "up")
         stretto("call", "reprice", "tea", "2.5")
-        for source in (CONVERTED, re.sub(r".*until=2.*|def upgrade.*\n.*", "", CONVERTED)):
+        for source in (CONVERTED, re.sub(r".*until=2.*|def upgrade.*\n.*\n.*", "", CONVERTED)):
             (tmp_path / "shop.py").write_text(source)
             stretto("deploy")
             assert "250" in stretto("data", "get", "cents", "tea")

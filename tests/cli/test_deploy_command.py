@@ -225,11 +225,11 @@ def test_bad_edits_are_refused_while_the_old_code_serves(project, monkeypatch):
         (SHOP.replace("    fee: int = 0\n", ""), "Order.fee is gone"),
         (SHOP.replace("def fees", "def charges"), "the method fees is gone"),
         (DEFECTIVE, "the edited code has a defect"),
-        (NOTED, "calls save with a stored record would reset Order.note. Add --break-clients"),
+        (SHOP.replace("query\n", "operation\n"), "the query fees becomes an operation"),
     ]:
         assert reason in project.deploy(source, status=1)
         assert reason in project.deploy(source, "--check", status=1)
-    assert "`upgrade` fails on the present data: ZeroDivisionError" in project.deploy(CONVERTED, "--break-clients", status=1)
+    assert "`upgrade` fails on the present data: ZeroDivisionError" in project.deploy(CONVERTED, status=1)
     unable = DEARER + "import sys; assert 'replica' not in sys.argv, 'no such library'"
     assert "replica 0 cannot start with its files" in project.deploy(unable, status=1)
     assert "fits the data" in project.deploy(unable, "--check")
@@ -244,7 +244,7 @@ def test_bad_edits_are_refused_while_the_old_code_serves(project, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(deploy, "inspect_replica", without_spare_memory)
         bulky = SHOP.replace("fee: int = 0", "fee: int = 0\n    terms: str = 'x' * 500_000")
-        assert "MB more memory, and replica 0 has 0 MB to spare" in project.deploy(bulky, "--break-clients", status=1)
+        assert "MB more memory, and replica 0 has 0 MB to spare" in project.deploy(bulky, status=1)
         assert "the imports would need 5" in project.deploy(SHOP + "TABLE = b'x' * 55_000_000", status=1)
     with monkeypatch.context() as patch:
         patch.setattr("stretto.maintenance.rehearsal._LOADS_IN_PAUSE", 1e9)
@@ -281,12 +281,14 @@ def test_an_edit_of_a_replicas_own_configuration_that_would_keep_it_down_is_refu
 def test_a_loss_needs_consent_and_files_that_change_after_the_probe_are_reported(project, monkeypatch):
     project.start()
     project.run("call place tea")
-    project.deploy(NOTED, "--break-clients")
-    assert "Order.note is gone" in project.deploy(SHOP, status=1)
+    assert "note: stored records, and those that old clients send, get a default: Order.note is new" in project.deploy(NOTED)
+    assert project.deploy(SHOP, status=1).endswith("or add --accept-loss --break-clients\n")
+    assert project.deploy(SHOP, "--accept-loss", status=1).endswith("or add --break-clients\n")
     with monkeypatch.context() as patch:
         patch.setenv("STRETTO_ACCEPT_LOSS", "0123abcd")
-        assert "limits to code 0123abcd" in project.deploy(SHOP, "--check --accept-loss", status=1)
-    project.deploy(SHOP, "--accept-loss --break-clients")
+        assert "limits losses to code 0123abcd" in project.deploy(SHOP, "--check --accept-loss", status=1)
+    said = project.deploy(SHOP, "--accept-loss --break-clients")
+    assert "accepted by --accept-loss: stored values would be lost or misread: Order.note is gone (in orders)" in said
     assert "changed after the check" in project.deploy(DEARER, status=1, after_probe=lambda: project.edit(DEARER + "# later"))
     assert project.run("call place tea") == "20"
 
@@ -295,7 +297,7 @@ def test_consent_to_a_loss_covers_no_upgrade(project):
     """After a late failure of `upgrade`, the old code would find the field gone."""
     project.start()
     said = project.deploy(CONVERTED.replace("fee", "charge"), "--accept-loss --break-clients", status=1)
-    assert "--accept-loss cannot go with a higher version" in said
+    assert "error: stored values would be lost before `upgrade` runs" in said
 
 
 def test_consent_to_a_loss_covers_no_default_that_differs_between_replicas(project):
@@ -303,7 +305,7 @@ def test_consent_to_a_loss_covers_no_default_that_differs_between_replicas(proje
     project.run("call place tea")
     varying = "import uuid\n" + NOTED.replace("str = ''", "uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)")
     said = project.deploy(varying.replace("(item, FEE)", "(item, FEE, uuid.NIL)"), "--accept-loss --break-clients", status=1)
-    assert "would make replicas differ" in said
+    assert "error: replicas would differ" in said
 
 
 def test_a_version_that_a_library_raises_is_rehearsed_and_active_before_the_first_call(project, monkeypatch, tmp_path):
@@ -328,7 +330,7 @@ def test_no_replica_refuses_defects_after_the_entry(project):
     assert "changed after the check" in project.deploy(DEARER, status=1, after_probe=lambda: project.edit(DEFECTIVE))
     assert project.run("call place tea") == "1"
     assert "fits the data" in project.deploy(DEFECTIVE, "--check")  # it is unchanged now
-    project.deploy(CONVERTED, "--break-clients", status=1, after_probe=lambda: project.run('call place ""'))
+    project.deploy(CONVERTED, status=1, after_probe=lambda: project.run('call place ""'))
     project.edit(DEFECTIVE)
     project.run("cluster down")
     project.run("cluster up")
@@ -391,19 +393,47 @@ def test_the_check_passes_below_the_cluster_version_of_deployments(project, monk
     assert "stretto upgrade --cluster" in project.deploy(DEARER, status=1)
 
 
+def test_a_replica_of_another_release_passes_only_the_check_of_unchanged_code(project, monkeypatch):
+    def of_release_9(*arguments):
+        status, inspection = inspect_replica(*arguments)
+        return status, msgspec.structs.replace(inspection, description=None)
+
+    project.start()
+    monkeypatch.setattr(deploy, "inspect_replica", of_release_9)
+    assert "fits the data" in project.deploy(SHOP, "--check")
+    for source, options in [(SHOP, ""), (DEARER, "--check --accept-loss --break-clients")]:
+        assert "finish the upgrade of Stretto" in project.deploy(source, options, status=1)
+
+
+def test_a_loss_that_only_the_data_shows_is_printed_and_needs_consent(project):
+    source = SHOP.replace("fee: int = 0", "fee: int = 0\n    def __post_init__(self): self.item = self.item[:longest]") + "longest = 9"
+    project.start(source=source)
+    project.run("call place coffee")
+    shorter = source.replace("longest = 9", "longest = 3")
+    assert "needs --accept-loss: on the present data" in project.deploy(shorter, status=1)
+    assert "accepted by --accept-loss: on the present data" in project.deploy(shorter, "--accept-loss")
+    assert '"cof"' in project.run("data get orders 0")
+
+
 def test_after_a_late_failure_of_upgrade_the_old_files_bring_the_cluster_back(project):
     project.start()
     project.run("call place tea")
-    said = project.deploy(CONVERTED, "--break-clients", status=1, after_probe=lambda: project.run('call place ""'))
+    added = "super().__init__()\n        self.index, self.total = stretto.Map[str, int](), stretto.Cell[int](7)"
+    said = project.deploy(CONVERTED.replace("super().__init__()", added), status=1, after_probe=lambda: project.run('call place ""'))
     assert "put the old files back" in said
     assert "put the old files back" in project.run("status", status=1)
     project.edit(SHOP)
     project.run("cluster down")
     project.run("cluster up")
     assert project.run("call fees") == "[1, 1]"
-    project.deploy(CONVERTED.replace("len(order.item)", "(1 + len(order.item))"), "--break-clients")
+    corrected = CONVERTED.replace("len(order.item)", "(1 + len(order.item))")
+    counted = f"{corrected}        self.orders.update((key, Order('')) for key in (7, 8, 9))\n        del self.orders[1]\n"
+    assert "upgrade of orders: 3 added, 1 changed, 1 removed, of 2\n" in project.deploy(counted, "--check")
+    project.deploy(corrected)
+    again = corrected.replace("version = 2", "version = 3")
+    assert "may run a second time" in project.deploy(again, "--accept-loss --break-clients", status=1)
     assert project.run("call fees") == "[25, 100]"
-    assert "A version never falls" in project.deploy(SHOP, status=1)
+    assert "a version never falls" in project.deploy(SHOP, status=1)
 
 
 def test_a_replica_that_was_down_exits_with_the_old_files_and_repairs_itself_with_the_new(project, start_python):

@@ -18,7 +18,7 @@ from stretto.core.config import Limits
 from stretto.core.state_machine import name_in
 from stretto.gateway import json_api, msgpack_api
 from stretto.runtime.net.users import READER
-from stretto.services.migration import required_versions
+from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import EmbeddedCluster
 
@@ -70,7 +70,7 @@ Shop = edition(2, Old, fields=RENAMED)
     ],
 )
 def test_only_misread_methods_of_a_waiting_version_require_it(service, required):
-    assert required_versions(service) == required
+    assert ServiceCodec(service).required_versions == required
 
 
 class Waiting:

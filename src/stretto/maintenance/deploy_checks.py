@@ -1,4 +1,4 @@
-"""The checks of `stretto deploy` that need no new files at the replicas: defects, stored types, old clients, the data and its size."""
+"""The checks of `stretto deploy` that need no new files at the replicas: defects, the judge of edits, the data and its size."""
 
 import os
 import warnings
@@ -20,16 +20,17 @@ from stretto.maintenance.rehearsal import Costs, rehearse
 from stretto.maintenance.reporter import Reporter
 from stretto.runtime.admin.deployment import Inspection
 from stretto.runtime.admin.member_status import MemberStatus
-from stretto.services.edits.description import Description
-from stretto.services.edits.narrowing import narrowings
-from stretto.services.edits.old_clients import breaking_changes, reset_fields
-from stretto.services.edits.service_code import ACCEPT_EDIT, ACCEPT_LOSS, ServiceCode
+from stretto.services.edits.description import read_description
+from stretto.services.edits.judge import Finding, Harm, Needs, summaries, unmet_needs
+from stretto.services.edits.service_code import ACCEPT_EDIT, ACCEPT_LOSS, DataLoss, ServiceCode
 from stretto.services.service import ServiceMachine
 
 _ESTIMATE_ERROR = 0.05
 """The share by which two estimates of one state's size may differ."""
 _SMALL_IMPORT_BYTES = 8 << 20
 """An import that grows by less is deployed even during a memory alarm, which the edit may be meant to end."""
+
+_OPTIONS = {Needs.CONSENT_TO_LOSS: "--accept-loss", Needs.CONSENT_TO_BREAK: "--break-clients"}
 
 
 class Refused(StrettoError):
@@ -67,12 +68,12 @@ class Edit:
             raise Refused(f"{service_name} is no longer a `Service` of your own")
         # The Helm chart names the code to which its consent applies. If that were forgotten, the next edit would pass, and not start.
         self._other_accepted = "" if machine.user_code.accepts_loss else os.environ.get(ACCEPT_LOSS, "")
-        if self._other_accepted:
-            consent = consent._replace(accepts_loss=False)
-        self._machine, self._code, self._running, self._consent = machine, machine.user_code, running, consent
+        given = {Needs.CONSENT_TO_LOSS: consent.accepts_loss and not self._other_accepted, Needs.CONSENT_TO_BREAK: consent.breaks_clients}
+        self._consents = {needs for needs, is_given in given.items() if is_given}
+        self._has_losses = False  # whether any were shown and accepted. Only then may the replicas drop data
+        self._machine, self._code, self._running = machine, machine.user_code, running
         self._accepts_defects, self._code.accepts_edit = self._code.accepts_edit, False
-        self._code.accepts_loss = consent.accepts_loss
-        self._code.may_be_alone = False
+        self._code.accepts_loss = self._code.may_be_alone = False
         fingerprints = [each.status.fingerprint for each in running.values() if each.status.fingerprint != self._code.fingerprint]
         self._old = max(fingerprints, key=fingerprints.count, default=self._code.fingerprint)
 
@@ -94,7 +95,7 @@ class Edit:
         """The deployment of this code, which must directly follow the last one that the replicas knew."""
         number = 1 + max(each.status.deployment for each in self._running.values())
         version = self._machine.code_version if self._upgrades else 0
-        return Deployment(number, self._old, self._code.fingerprint, self._consent.accepts_loss, version)
+        return Deployment(number, self._old, self._code.fingerprint, self._has_losses, version)
 
     def judge_defects(self) -> None:
         """Refuse the defects of an edit, as a start would; see `stretto.runtime.server.defect_gate`. After the entry, no replica does."""
@@ -104,31 +105,40 @@ class Edit:
                 f" command with {ACCEPT_EDIT}={self._code.fingerprint}"
             )
 
-    def judge_types(self) -> None:
-        """Compare the version, the stored types and the methods with those of each replica."""
-        if self._consent.accepts_loss and self._upgrades:
-            raise Refused(
-                "--accept-loss cannot go with a higher version: the data would be gone before `upgrade` runs, even if that fails. Keep the"
-                " stored types for the conversion, and narrow them in a later deployment"
-            )
-        for status, inspection in self._running.values():
-            if status.version > self._machine.code_version:
+    def judge(self, reporter: Reporter, *, restarts: bool) -> None:
+        """Compare this code with that of each replica, and show all findings, also those that have consent."""
+        findings: list[Finding] = []
+        for index, (_, inspection) in self._running.items():
+            if inspection.description is None and not (restarts or self._is_changed):
+                continue  # the check before an upgrade of Stretto itself, which has no edit to judge
+            try:
+                old = read_description(inspection.description)
+            except msgspec.ValidationError:
                 raise Refused(
-                    f"version {status.version} is active, and this code has version {self._machine.code_version}. A version never falls:"
-                    " to undo a conversion, write a later version with another `upgrade`"
-                )
-            old = msgspec.convert(inspection.types, Description)
-            if not self._consent.accepts_loss and (faults := list(narrowings(old, self._code.describe(status.version)))):
-                limit = f", which {ACCEPT_LOSS} now limits to code {self._other_accepted}" if self._other_accepted else ""
-                raise Refused(
-                    f"code {self._code.fingerprint} could lose data: {'; '.join(faults)}. Convert the data in `upgrade`; or, once nothing"
-                    f" stores or needs it, add --accept-loss{limit}"
-                )
-            if not self._consent.breaks_clients:
-                new = self._code.describe(self._machine.code_version if self._is_changed else status.version)
-                faults = [*_harm_to_clients(old, new), *_harm_to_sessions(inspection, reads_caller=self._machine.reads_caller)]
-                if faults:  # all at once, since one consent covers them all
-                    raise Refused(". Besides, ".join(faults))
+                    f"replica {index} describes its code in the form of another release of Stretto. Put the old files back, and finish the"
+                    " upgrade of Stretto on all replicas and on this machine; then deploy the edit"
+                ) from None
+            findings += self._code.judge_edit(old, upgrades=self._upgrades)
+            findings += _harm_to_sessions(inspection, reads_caller=self._machine.reads_caller)
+        for harm, text in summaries(findings):
+            reporter.note(f"{self._label(harm.needs)}: {text}. {harm.remedy}.")
+        if needs := unmet_needs(findings, self._consents):
+            raise Refused(f"code {self._code.fingerprint} has the findings above; {self._way_out(needs)}")
+        self._has_losses = any(each.harm in (Harm.LOST, Harm.UNREADABLE) for each in findings) and not self._upgrades
+
+    def _label(self, needs: Needs) -> str:
+        if needs in _OPTIONS:
+            return f"{'accepted by' if needs in self._consents else 'needs'} {_OPTIONS[needs]}"
+        return "note" if needs is Needs.NOTHING else "error"
+
+    def _way_out(self, needs: set[Needs]) -> str:
+        if Needs.CORRECTION in needs:
+            return "correct the errors, which no option accepts"
+        options = " ".join(option for each, option in _OPTIONS.items() if each in needs)
+        is_limited = self._other_accepted and Needs.CONSENT_TO_LOSS in needs
+        return f"follow the remedies, or add {options}" + (
+            f"; {ACCEPT_LOSS} now limits losses to code {self._other_accepted}" * bool(is_limited)
+        )
 
     def rehearse(self, load: Callable[[], ClusterConfig], reporter: Reporter, *, restarts: bool) -> Costs:
         """Try the code on a copy of the state.
@@ -140,13 +150,26 @@ class Edit:
             if restarts or self._is_changed:
                 self._judge_disks(size_bytes)
             try:
-                costs = rehearse(backup, self._machine, upgrades=self._upgrades)
+                costs = self._rehearse(backup, reporter)
             except msgspec.DecodeError as error:
                 raise Refused(f"this code cannot load the data: {error}") from None
             except ApplicationError as error:
                 raise Refused(f"`upgrade` fails on the present data: {error}") from None
         self.judge_memory(costs, {index: each.inspection for index, each in self._running.items()})
         return costs
+
+    def _rehearse(self, backup: Path, reporter: Reporter) -> Costs:
+        """The data may show a loss that the types do not, as if a library's function changes what a `__post_init__` computes."""
+        try:
+            return rehearse(backup, self._machine, upgrades=self._upgrades)
+        except DataLoss as error:
+            loss = error.loss
+        harm = Harm.LOST_EARLY if self._upgrades else Harm.LOST
+        reporter.note(f"{self._label(harm.needs)}: on the present data, {harm.consequence}: {loss}.")
+        if needs := unmet_needs([Finding(harm, loss)], self._consents):
+            raise Refused(f"code {self._code.fingerprint} would lose data. {harm.remedy}; {self._way_out(needs)}")
+        self._code.accepts_loss = self._has_losses = True
+        return rehearse(backup, self._machine, upgrades=False)
 
     def judge_memory(self, costs: Costs, inspections: dict[int, Inspection]) -> None:
         """Refuse code that leaves no room for the data. Its import counts once the replicas have probed it."""
@@ -169,21 +192,10 @@ class Edit:
                 )
 
 
-def _harm_to_sessions(running: Inspection, *, reads_caller: bool) -> Iterator[str]:
+def _harm_to_sessions(running: Inspection, *, reads_caller: bool) -> Iterator[Finding]:
     if reads_caller and not running.reads_caller and running.unnamed_sessions:
-        yield (
-            f"this code needs its caller's name, and some sessions have none ({running.unnamed_sessions:,}), so their calls would fail."
-            f" Restart the programs and gateways that connected before cluster version {Since.CALLERS}, and add --break-clients: their old"
-            " sessions stay counted. With the protocol nopaxos, no session has a name"
-        )
-
-
-def _harm_to_clients(old: Description, new: Description) -> Iterator[str]:
-    if faults := list(breaking_changes(old, new)):
-        yield f"{'; '.join(faults)}. Once those clients are gone, add --break-clients"
-    if by_method := reset_fields(old, new):
-        fields = sorted({field for each in by_method.values() for field in each})
-        yield (
-            f"an old client that calls {' or '.join(by_method)} with a stored record would reset {', '.join(fields)}. Add --break-clients,"
-            " and update the callers of those methods before a new field is used"
+        yield Finding(
+            Harm.BROKEN,
+            "this code needs its caller's name, and some sessions have none. Those are all with the protocol nopaxos, and those of programs"
+            f" and gateways that connected before cluster version {Since.CALLERS}, which stay counted after their restart",
         )

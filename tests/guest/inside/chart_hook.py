@@ -52,7 +52,7 @@ def main():
     refusal = subprocess.run(stop, shell=True, capture_output=True, text=True, check=False)
     log(refusal.stderr)
     assert refusal.returncode == 1
-    [code] = re.findall(r"code (\w+) could lose data: .*Charge.note is gone", refusal.stderr)
+    [code] = re.findall(r"(?s)Charge.note is gone.*code (\w+) has the findings", refusal.stderr)
     wait_for(all_are_ready, "the pods are ready")  # probes time out while the hook has the only CPU
     assert get_pods("replica") == pods
     assert customer.is_alive()

@@ -55,7 +55,7 @@ class Cluster(Stage):
         self.run(1_200 * MS)
         assert self.deposit() == 7
         [warning] = self.warnings()
-        assert "old clients cannot read the result of TextTill.deposit: str would be read as int" in warning
+        assert "go wrong: the result: int becomes str (in deposit)" in warning
         order(self.replicas[self.replicas[0].leader], OPERATOR, Upgrade(1, ()))
         self.run(200 * MS)
         assert (self.deposit(), self.warnings()) == ("7", [])

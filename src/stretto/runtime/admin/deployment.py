@@ -45,8 +45,6 @@ def fixed_settings(config: ClusterConfig) -> dict[str, str]:
 class Inspection(msgspec.Struct, frozen=True):
     """What the command compares with the new code."""
 
-    types: Any
-    """See `UserCode.describe`."""
     size_bytes: int
     """The estimated memory of the state."""
     spare_bytes: int
@@ -62,6 +60,8 @@ class Inspection(msgspec.Struct, frozen=True):
     """The sessions of keys whose calls would fail if it did."""
     is_limit_virtual: bool = False
     """Whether `spare_bytes` counts address space."""
+    description: Any = None
+    """See `UserCode.describe`. Release 0.9 sends another field instead."""
 
     @property
     def import_bytes(self) -> int:

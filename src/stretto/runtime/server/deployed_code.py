@@ -45,12 +45,17 @@ def inspect(host: NodeHost, process: OwnProcess | None, nonce: bytes) -> Inspect
     node = host.node
     if not isinstance(node, DeployableReplica) or (code := user_code_of(machine := node.state.machine)) is None:
         return None
-    types, size_bytes = code.describe(getattr(machine, "version", 1)), getattr(machine, "estimate_size", int)()
-    probe = _judged(process.probe(nonce), host.config) if process is not None and nonce else None
-    max_checkpoint_bytes = 0 if host.disk is None else host.disk.max_final_bytes()
-    callers = getattr(machine, "reads_caller", False), getattr(node.state, "count_unnamed_sessions", int)()
-    memory = host.memory
-    return Inspection(types, size_bytes, memory.spare_bytes, max_checkpoint_bytes, process is not None, probe, *callers, memory.is_virtual)
+    return Inspection(
+        size_bytes=getattr(machine, "estimate_size", int)(),
+        spare_bytes=host.memory.spare_bytes,
+        max_checkpoint_bytes=0 if host.disk is None else host.disk.max_final_bytes(),
+        can_restart=process is not None,
+        probe=_judged(process.probe(nonce), host.config) if process is not None and nonce else None,
+        reads_caller=getattr(machine, "reads_caller", False),
+        unnamed_sessions=getattr(node.state, "count_unnamed_sessions", int)(),
+        is_limit_virtual=host.memory.is_virtual,
+        description=code.describe(getattr(machine, "version", 1)),
+    )
 
 
 def _judged(probe: ProbeResult | None, running: ClusterConfig) -> ProbeResult | None:

@@ -1,0 +1,80 @@
+"""The statements of a user's functions, and their checksums. Both come from the source, so they outlast comments and Python's releases."""
+
+import ast
+import re
+from collections.abc import Iterator
+from inspect import isfunction
+from types import FunctionType
+from typing import Any
+from weakref import WeakKeyDictionary
+from zlib import crc32
+
+from stretto.services.calls.callers import functions_in
+from stretto.services.edits.clocks.source_trees import tree_of
+from stretto.services.edits.project import INSTALLED, NOT_USERS
+from stretto.services.late_imports import codes_in, resolved
+
+_bodies: WeakKeyDictionary[FunctionType, list[ast.stmt]] = WeakKeyDictionary()
+"""A replica describes itself after the next release has replaced its files, so it keeps what it has read at its start."""
+
+
+def body_of(function: FunctionType) -> list[ast.stmt]:
+    """The statements without the docstring. If there is no source, one statement stands for the bytecode."""
+    if function not in _bodies:
+        _bodies[function] = _read_body(function)
+    return _bodies[function]
+
+
+def _read_body(function: FunctionType) -> list[ast.stmt]:
+    try:
+        tree = tree_of(function)
+    except KeyError, SyntaxError:
+        tree = None
+    if isinstance(tree, ast.FunctionDef):
+        return [each for each in tree.body if not (isinstance(each, ast.Expr) and isinstance(each.value, ast.Constant))]
+    if isinstance(tree, ast.Lambda):
+        return [ast.Expr(tree.body)]
+    facts = [(code.co_code, code.co_names, [*filter(_is_constant, code.co_consts)]) for code in codes_in(function.__code__)]
+    return [ast.Expr(ast.Call(ast.Name("bytecode"), [ast.Constant(crc32(ascii(facts).encode()))]))]
+
+
+def is_users(function: FunctionType) -> bool:
+    """Whether a function is neither Stretto's nor Python's."""
+    return str(function.__module__).partition(".")[0] not in NOT_USERS
+
+
+def checksum_of(member: object, owner: type) -> int:
+    """A checksum of a method of `owner`, and of the methods, the project's functions and the upper-case constants that it names.
+
+    It leaves out the names of functions, and what they reach through a module or another object. It is 0 for Stretto's own code.
+    """
+    texts: list[str] = []
+    waiting = [*filter(is_users, functions_in(member))]
+    seen = set(waiting)
+    while waiting:
+        function = waiting.pop()
+        texts.append("\n".join(map(ast.unparse, body_of(function))))
+        for name, value in _named_by(function, owner):
+            if name.isupper() and _is_constant(constant := value.pattern if isinstance(value, re.Pattern) else value):
+                texts.append(f"{name} = {constant!a}")
+            named = {each for each in functions_in(value) if isfunction(each) and _is_near(each, function)}
+            waiting += named - seen
+            seen |= named
+    return crc32(ascii(sorted(texts)).encode()) if texts else 0
+
+
+def _named_by(function: FunctionType, owner: type) -> Iterator[tuple[str, Any]]:
+    for name in {name for code in codes_in(function.__code__) for name in code.co_names}:
+        for names in (function.__globals__, *map(vars, owner.__mro__)):
+            if name in names:
+                yield name, resolved(names[name])
+
+
+def _is_near(function: FunctionType, caller: FunctionType) -> bool:
+    """Whether a function is no library's, nor generated, as the `__init__` of a dataclass is."""
+    file, packages = function.__code__.co_filename, {str(each.__module__).partition(".")[0] for each in (function, caller)}
+    return is_users(function) and not file.startswith("<") and (len(packages) == 1 or not INSTALLED.search(file))
+
+
+def _is_constant(value: Any) -> bool:
+    return type(value) in (bool, int, float, str, bytes) or (type(value) is tuple and all(map(_is_constant, value)))
