@@ -1,5 +1,6 @@
 """How a subscriber asks: whom, how long, and when it gives up."""
 
+from collections import deque
 from collections.abc import Sequence
 
 import pytest
@@ -204,6 +205,73 @@ def test_a_subscriber_leaves_a_partitioned_replica_when_others_have_dropped_the_
             port.advance(port.timers.pop("ask") - port.now_ns)
             node.on_timer("ask")
     assert subscription.ends == ends
+
+
+def run_with_slow_replicas(n, delay_s, after):
+    """Run an idle subscriber for a minute. Returns whether it has begun, its errors, and its requests in the last 20 s. Replica 0 leads."""
+    config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=100_000))
+    port, begun, ends, replies, requests = RecordingPort(99), [], [], deque(), 0
+    node = Subscriber(port, config, (), after, b"life", lambda: begun.append(True), bool, ends.append)
+    while port.now_ns < 60e9 and not ends:
+        for replica, request in port.take_sent():
+            requests += port.now_ns >= 40e9
+            replies.append((port.now_ns + round(delay_s * 1e9), replica, Published(request.number, b"life", 0, 5, ())))
+        if replies and replies[0][0] <= port.timers["ask"]:
+            due_ns, replica, reply = replies.popleft()
+            port.advance(due_ns - port.now_ns)
+            node.on_message(replica, reply)
+        else:
+            port.advance(port.timers.pop("ask") - port.now_ns)
+            node.on_timer("ask")
+    return bool(begun), ends, requests
+
+
+@pytest.mark.parametrize("n", [1, 3, 5])
+@pytest.mark.parametrize("delay_s", [0.3, 1.3, 4.1])
+@pytest.mark.parametrize("after", [None, 5])
+def test_a_late_reply_begins_a_subscription(n, delay_s, after):
+    assert run_with_slow_replicas(n, delay_s, after)[:2] == (True, [])
+
+
+@pytest.mark.parametrize("n", [1, 3, 5])
+@pytest.mark.parametrize("delay_s", [0.3, 1.3, 4.1, 1_000])
+def test_slow_or_silent_replicas_get_about_as_many_requests_as_quick_ones(n, delay_s):
+    quick, slow = (run_with_slow_replicas(n, each, 5)[2] for each in (0.001, delay_s))
+    assert 0 < slow <= 1.25 * quick
+
+
+def test_late_events_are_delivered_once_whichever_replica_sends_them():
+    subscription = Subscription(3)
+    first, number = subscription.source, subscription.number
+    for _ in range(4):
+        subscription.wait()
+    for replica in (first, subscription.source):
+        subscription.node.on_message(replica, Published(number, b"life", first, 7, ((7, TEA),)))
+    assert (subscription.heard, subscription.look(), subscription.after) == ([7], 1, 7)
+
+
+def test_a_quick_reply_ends_the_backoff():
+    subscription = Subscription(1)
+    port = subscription.port
+    first_ns = port.timers["ask"] - port.now_ns
+    for _ in range(4):
+        subscription.wait()
+    assert port.timers["ask"] - port.now_ns > first_ns
+    subscription.answer(6, 6)
+    subscription.answer(7, 7)
+    assert port.timers["ask"] - port.now_ns == first_ns
+
+
+def test_the_backoff_delays_neither_a_failover_nor_the_timeout():
+    subscription = Subscription(3)
+    port = subscription.port
+    first_ns = port.timers["ask"]
+    subscription.wait()
+    subscription.wait()
+    assert port.now_ns == 2 * first_ns
+    while not subscription.ends:
+        subscription.wait()
+    assert 5e9 <= port.now_ns < 5e9 + first_ns
 
 
 class Beside:
