@@ -1,10 +1,11 @@
-"""What an HTTP connection may do before its login, and after its user has changed."""
+"""The limits of HTTP connections: before a login, at the limit of files, and after their user has changed."""
 
 import resource
 import socket
 from base64 import b64encode
 from contextlib import ExitStack
 from http.client import IncompleteRead
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from stretto.client.http import wire
 from stretto.runtime.net.pending_logins import MAX_LOGIN_BYTES
 from support.hosting import Processes, local_config, patient
 from support.http_gateways import running_gateway
+from support.waiting import wait_for
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http access")]
 
@@ -67,6 +69,47 @@ def test_silent_connections_do_not_shut_out_a_user(gateway):
         assert silent[0].recv(1) == b""
         assert gateway.call("order", {"item": {"name": "tea"}}, ANN)[0] == 200
         assert any(line.startswith(b"data:") for line in events)
+
+
+def test_streams_beyond_the_limit_get_503_while_calls_and_probes_are_served(gateway):
+    """128 files allow 64 connections. The refused callers keep theirs open."""
+    resource.prlimit(gateway.process.pid, resource.RLIMIT_NOFILE, (128, 128))
+    python = {**ANN, "Content-Type": wire.CONTENT_TYPE}
+    kinds = [
+        ("GET", "/watch/echo", None, ANN),
+        ("GET", "/events", None, ANN),
+        *(("POST", each.path, msgspec.msgpack.encode(each), python) for each in (wire.Subscribe(["tea"], None), wire.Wait("tea", None, 0))),
+    ]
+    with ExitStack() as opened:
+        responses = [opened.enter_context(gateway.open(*kind)) for kind in kinds * 40]
+        assert [response.status for response in responses] == [200] * 57 + [503] * 103
+        error = msgspec.json.decode(responses[-1].read())["error"]
+        assert (error["type"], error["outcome"]) == ("ClusterUnavailable", "not_applied")
+        assert "limit of 57 streams" in error["message"]
+        assert (gateway.status("/livez"), gateway.call("announce", {"topic": "other", "first": 0, "count": 1}, ANN)[0]) == (200, 200)
+        assert any(line.startswith(b"data:") for line in responses[1]), "an open stream goes on"
+    wait_for(lambda: gateway.status("/events", ANN) == 200, "closed streams count no more")
+
+
+def test_idle_connections_do_not_shut_out_a_user(gateway):
+    resource.prlimit(gateway.process.pid, resource.RLIMIT_NOFILE, (128, 128))
+    with ExitStack() as opened:
+        assert {opened.enter_context(gateway.open("POST", "/call/echo", "{}", ANN)).status for _ in range(150)} == {200}
+
+
+def test_a_stream_that_nobody_reads_is_closed(config, tmp_path, monkeypatch):
+    """The gateway is a fork, so it has the shorter time too. The unread events fit into its kernel's buffer."""
+    monkeypatch.setattr("stretto.gateway.connections._UNREAD_MS", 300)
+    with running_gateway(config, tmp_path) as gateway, socket.socket() as unread, gateway.open("GET", "/events?topic=calm") as calm:
+        unread.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+        unread.connect(("127.0.0.1", gateway.port))
+        unread.sendall(b"GET /events?topic=unread HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert unread.recv(100).split()[1] == b"200"
+        assert gateway.call("announce", {"topic": "unread", "first": 0, "count": 500})[0] == 200
+        gateways_end = f":{gateway.port:04X} 0100007F:{unread.getsockname()[1]:04X}"
+        wait_for(lambda: gateways_end not in Path("/proc/net/tcp").read_text(), "the gateway's end is closed")
+        gateway.call("announce", {"topic": "calm", "first": 0, "count": 1})
+        assert any(line.startswith(b"data:") for line in calm)
 
 
 def test_changed_users_apply_to_open_streams(gateway, config, tmp_path):
