@@ -12,7 +12,7 @@ import stretto
 from stretto import Cell, NotPermitted, Service, guard, operation, query
 from stretto.batteries import Locks, hold
 from stretto.core.state_machine import encode
-from stretto.services.calls.callers import reads_caller
+from stretto.services.callers import reads_caller
 from stretto.services.calls.versions import probe_tag
 from stretto.services.service import ServiceMachine
 from stretto.testing import EmbeddedCluster, calling_as, local
@@ -235,9 +235,7 @@ class Unrenewable(Locks):
 
 def test_a_refused_renewal_is_logged(caplog, monkeypatch):
     monkeypatch.setattr("stretto.batteries.keepalive._interval_s", lambda lease: 0)
-    monkeypatch.setattr(
-        "stretto.services.calls.callers._chosen", stretto.services.calls.callers.ContextVar("caller", default="cron")
-    )  # in all threads
+    monkeypatch.setattr("stretto.services.callers._chosen", stretto.services.callers.ContextVar("caller", default="cron"))  # in all threads
     with caplog.at_level(logging.WARNING), stretto.connect(EmbeddedCluster(Unrenewable)) as cluster, hold(cluster, "door", ttl=60):
         wait_for(lambda: caplog.messages, "the refusal is logged")
     [message] = caplog.messages

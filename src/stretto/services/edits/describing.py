@@ -12,7 +12,7 @@ from msgspec import NODEFAULT, inspect
 from msgspec.structs import replace
 
 from stretto.core.errors import ApplicationError
-from stretto.services.calls.callers import guards_of
+from stretto.services.callers import guards_of
 from stretto.services.calls.versions import code_version, has, tag_of
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
 from stretto.services.edits.description import (

@@ -9,7 +9,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 from zlib import crc32
 
-from stretto.services.calls.callers import functions_in
+from stretto.services.callers import functions_in
 from stretto.services.edits.clocks.source_trees import tree_of
 from stretto.services.edits.project import INSTALLED, NOT_USERS
 from stretto.services.late_imports import codes_in, resolved

@@ -7,7 +7,7 @@ that has the same name. Asking such a guard all the same would change the outcom
 from collections.abc import Iterator
 from types import FunctionType
 
-from stretto.services.calls.callers import functions_in, guards_of, is_guard
+from stretto.services.callers import functions_in, guards_of, is_guard
 from stretto.services.late_imports import codes_in
 from stretto.services.lints.references import reachable
 

@@ -10,7 +10,7 @@ from typing import Any, get_origin
 
 import msgspec
 
-from stretto.services.calls.callers import guards_of
+from stretto.services.callers import guards_of
 from stretto.services.edits.clocks.scope import Scope, attribute_of, is_class, unwrapped
 from stretto.services.edits.project import Project
 from stretto.services.instance import ServiceInstance
