@@ -27,29 +27,36 @@ WORKERS ?= $(shell nproc)
 PROCESS_WORKERS ?= $(shell expr 2 '*' $(WORKERS))
 # One worker runs all tests of an xdist_group, which share something, such as a cluster. A test that hangs fails with the stacks of its threads.
 PYTEST := -m pytest --dist loadgroup --max-worker-restart 0 --timeout 600
+# Real-time priority would pause the tests of other workers. Only root has the capability for it, so root gives that up.
+NO_REALTIME := $(if $(filter 0,$(shell id -u)),setpriv --inh-caps -sys_nice --bounding-set -sys_nice)
 QUICK := not thorough and (smoke or not processes)
 RELEASE := release and thorough
 MEMORY_TESTS := tests/runtime/test_memory_errors.py
-CI_STAGES := dist-check commit-check lint docs test test-thorough test-processes
+# .ci/run begins them in this order. The longest is first, so that the others compute while its tests wait.
+CI_STAGES := test-processes commit-check lint test dist-check docs test-thorough
 FAILED_STAGES := $(notdir $(wildcard build/failed-stages/*))
 
-.PHONY: demo test test-thorough test-processes test-release test-extensions test-guest release-check retry ci-stages commit-check lint docs coverage dist-check fuzz-bytes fuzz-http spec setup clean
+.PHONY: demo test test-thorough test-processes test-release test-realtime test-extensions test-guest release-check retry ci-stages commit-check lint docs coverage dist-check fuzz-bytes fuzz-http spec setup clean
 
 demo: $(BIN)/stretto
 	$(BIN)/stretto demo
 
-# These five targets run each test once; CONTRIBUTING.md describes the marks.
+# These six targets run each test once; CONTRIBUTING.md describes the marks.
 test: setup
 	$(BIN)/python $(PYTEST) -n $(WORKERS) $(OPTIONS)
 
+# These tests only compute, so they yield to those of test-processes, which have timeouts.
 test-thorough: setup
-	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m 'thorough and not processes and not release' $(OPTIONS)
+	nice $(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m 'thorough and not processes and not release' $(OPTIONS)
 
 test-processes: setup
-	$(BIN)/python $(PYTEST) -n $(PROCESS_WORKERS) --thorough -m 'processes and not ($(QUICK)) and not ($(RELEASE))' $(OPTIONS)
+	$(NO_REALTIME) $(BIN)/python $(PYTEST) -n $(PROCESS_WORKERS) --thorough -m 'processes and not ($(QUICK)) and not ($(RELEASE))' $(OPTIONS)
 
 test-release: setup
-	$(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m '$(RELEASE)' --ignore $(MEMORY_TESTS) $(OPTIONS)
+	$(NO_REALTIME) $(BIN)/python $(PYTEST) -n $(WORKERS) --thorough -m '$(RELEASE) and not realtime' --ignore $(MEMORY_TESTS) $(OPTIONS)
+
+test-realtime: setup
+	$(BIN)/python $(PYTEST) --thorough -m realtime $(OPTIONS)
 
 # The C extensions under AddressSanitizer and UBSan, and a million calls that must leak nothing.
 test-extensions: setup
@@ -61,7 +68,7 @@ test-guest: setup
 	$(BIN)/python -m pytest --thorough --capture no --timeout 3600 --durations 0 tests/guest/checks.py $(OPTIONS)
 
 release-check:
-	.ci/run $(CI_STAGES) coverage test-release test-extensions
+	.ci/run $(CI_STAGES) coverage test-release test-realtime test-extensions
 
 # Repeats the stages of .ci/run or release-check that have not passed.
 retry:

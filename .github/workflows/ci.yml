@@ -31,7 +31,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [dist-check, commit-check, lint, docs, test, test-thorough, test-processes] # the Makefile's CI_STAGES
+        stage: [test-processes, commit-check, lint, test, dist-check, docs, test-thorough] # the Makefile's CI_STAGES
     container:
       image: python:3.15-bookworm # .ci/run installs Debian's packages, as root
       options: --privileged --init # tests make network namespaces, and orphans need a reaper
