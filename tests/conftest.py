@@ -21,7 +21,7 @@ lazy from support.hosting import Processes
 
 pytest.register_assert_rewrite("support")
 
-from support import forks, reserved_ports  # noqa: E402  (only a later import is rewritten)
+from support import forks, reserved_ports, tiers  # noqa: E402  (only a later import is rewritten)
 
 # How long an example takes says nothing on a machine that others use too. CI draws the same examples in every run.
 settings.register_profile("stretto", deadline=None, print_blob=True, derandomize=os.environ.get("CI") == "true")
@@ -193,32 +193,11 @@ def pytest_collection():
         gc.enable()
 
 
-PROCESS_FIXTURES = {"machines", "network", "processes", "start_python", "start_stretto", "testbed"}
-
-
-def _add_implied_marks(items: list[pytest.Item]) -> None:
-    sampled = set()
-    for item in items:
-        if PROCESS_FIXTURES.intersection(item.fixturenames):
-            item.add_marker("processes")
-        if "testbed" in item.fixturenames:  # real switches take seconds to start
-            item.add_marker("thorough")
-        if item.get_closest_marker("sampled") and not item.get_closest_marker("thorough"):
-            if item.function in sampled:
-                item.add_marker("thorough")
-            sampled.add(item.function)
-
-
-def _is_quick(item: pytest.Item) -> bool:
-    marks = {mark.name for mark in item.iter_markers()}
-    return "thorough" not in marks and ("processes" not in marks or "smoke" in marks)
-
-
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     longest = {"test_month.py", "test_whole_life.py"}
     items.sort(key=lambda item: item.path.name not in longest)  # they go first, or all would wait for them at the end
-    _add_implied_marks(items)
+    tiers.add_implied_marks(items)
     if not config.getoption("--thorough"):
-        config.hook.pytest_deselected(items=[item for item in items if not _is_quick(item)])
-        items[:] = filter(_is_quick, items)
+        config.hook.pytest_deselected(items=[item for item in items if not tiers.is_quick(item)])
+        items[:] = filter(tiers.is_quick, items)

@@ -17,7 +17,7 @@ import pytest
 from support.machines import Machines
 from support.waiting import wait_for
 
-pytestmark = [pytest.mark.processes, pytest.mark.own_python, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.processes, pytest.mark.thorough, pytest.mark.release, pytest.mark.own_python, pytest.mark.timeout(1_200)]
 
 FIRST_DAY = Path(__file__).parent / "support" / "month"
 SELLERS = ("till", "web")

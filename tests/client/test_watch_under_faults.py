@@ -26,8 +26,9 @@ def draw_write(random):
     return encoded("add", random.randrange(KEYS))
 
 
+@pytest.mark.grid(in_ci=3)
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.release) for seed in range(6, 30))])
+@pytest.mark.parametrize("seed", range(30))
 def test_watchers_never_step_back_and_get_the_final_value(monkeypatch, seed):
     """The test's ID has the seed, so running that ID replays a failure."""
     random = Random(seed)

@@ -8,7 +8,7 @@ import pytest
 
 from stretto.lab.bench.sites import emulated
 
-pytestmark = [pytest.mark.release, pytest.mark.thorough, pytest.mark.processes, pytest.mark.own_python]
+pytestmark = [pytest.mark.realtime, pytest.mark.processes, pytest.mark.own_python]
 
 
 def test_every_kind_of_call_is_measured():

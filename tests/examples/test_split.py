@@ -139,6 +139,7 @@ def test_late_calls_change_nothing(world, route):
         world.check_home(target)
 
 
+@pytest.mark.grid(in_ci=30)
 @pytest.mark.sampled
 @pytest.mark.parametrize("step", [5, *range(5), *range(6, STEPS)])
 @pytest.mark.parametrize("other_step", [10, *range(10), *range(11, STEPS + 4)])

@@ -23,6 +23,7 @@ def fuzz(service, seed, fixed=DRAW_ALL):
     assert run_spec(spec).violation is None, f"replay it with: {spec.command()}"
 
 
+@pytest.mark.grid(in_ci=15)
 @pytest.mark.parametrize("seed", range(60))
 def test_key_value_store_stays_linearizable_under_random_faults(seed):
     fuzz("stretto.apps.kv:KeyValueStore", seed)

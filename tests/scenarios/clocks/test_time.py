@@ -441,6 +441,7 @@ def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
     assert set(upgraded_s()) == {21}
 
 
+@pytest.mark.grid(in_ci=16)
 @pytest.mark.sampled
 @pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS[:-1], "adaptive"))
 @pytest.mark.parametrize(("paused", "down"), list(permutations(range(3), 2)))

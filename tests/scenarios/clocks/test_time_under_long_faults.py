@@ -68,7 +68,7 @@ CASES = product(["leader", "follower", "client"], ["out", "in", "both"], [0.9, 4
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back")))
-@pytest.mark.release
+@pytest.mark.grid(in_ci=3)
 def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks):
     cluster = BusyCluster()
     step_s, cluster.slew = {"back": (-HOUR_S, 0), "ahead": (HOUR_S, 0), "back in steps": (0, -0.08)}[clocks]

@@ -304,6 +304,7 @@ def test_a_silent_member_may_have_the_state():
     assert advice(3, {0, 1}, ()).startswith("replicas 0, 1 have no state, and replica 2 may have it")
 
 
+@pytest.mark.grid(in_ci=16)
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(6, 60))])
 def test_no_replacement_bootstraps_a_cluster_without_an_operator(seed):
     """Machines are replaced in any number, the network is cut, and messages come late and again."""

@@ -90,6 +90,7 @@ def check_two_edits(sources, source, edited):
     cluster.assert_equal()
 
 
+@pytest.mark.grid(in_ci=30)
 @pytest.mark.sampled
 @pytest.mark.parametrize(("kind", "edit"), [(kind, edit) for kind in KINDS for edit in edits_of(kind)])
 def test_replicas_are_equal_after_a_safe_edit_and_after_a_second_one(sources, kind, edit):
