@@ -77,7 +77,7 @@ def _items(container: Container) -> Iterable[tuple[Any, Any]]:
     state: Any = container.state()
     match container:
         case Map():
-            return iter(state)
+            return ((key, value) for key, value in state)
         case SortedSet():
             return ((key, None) for key in state)
         case List():

@@ -61,6 +61,12 @@ class Cluster(Stage):
         for index in indices or range(self.config.n):
             self.restart(index)
 
+    def upgrade(self):
+        """A version with a new field waits for the operator, since old clients both send and get rows."""
+        self.run(1_500 * MS)
+        order(self.replicas[self.replicas[0].leader], OPERATOR, Upgrade(1, ()))
+        self.run(500 * MS)
+
     def states(self):
         return {replica.state.machine.snapshot() for replica in self.replicas}
 
@@ -262,7 +268,7 @@ def test_new_version_stores_an_int_default_of_a_float_as_a_restart_would(sources
     second = "import edited_v1\n" + edits_of(kind)["int for a float"].replace("# options", "version, previous = 2, edited_v1.App")
     cluster.stop(2)
     cluster.start(sources.load(second, {"edited_v1.py": source_of(kind)}))
-    cluster.run(1_500 * MS)
+    cluster.upgrade()
     assert cluster.replicas[0].state.configuration.version == 2
     cluster.ask("show", 1)
     cluster.assert_equal()
@@ -341,7 +347,7 @@ def test_upgrade_that_leaves_unreadable_records_fails_from_version_5_on(sources,
     cluster = stopped_cluster(sources, source, cluster_version)
     options = f"version, previous = 2, edited_v1.App\n    def upgrade(self, old): {upgrade}"
     cluster.start(sources.load("import edited_v1\n" + edited.replace("# options", options), {"edited_v1.py": source}))
-    cluster.run(1_500 * MS)
+    cluster.upgrade()
     assert cluster.replicas[0].state.configuration.version == version
     if version == 1:
         (reason,) = [details["reason"] for _, event, details in cluster.reports if event == "upgrade failed"]

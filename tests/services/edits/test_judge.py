@@ -206,6 +206,14 @@ def test_a_stored_type_may_widen_but_not_narrow(judged, narrow, wide):
     assert Needs.CONSENT_TO_LOSS in unmet_needs(judged(wide, narrow, source=SHOP.replace("value: int", wide)))
 
 
+@pytest.mark.parametrize(
+    ("edit", "expected"), [(("ALL = 3", "GIN = 4; ALL = 7"), set()), (("RARE = 48", "COMMON = 48"), {Harm.LOST})], ids=["combined", "own"]
+)
+def test_a_member_of_a_flag_counts_only_if_it_has_bits_of_its_own(judged, edit, expected):
+    source = SHOP.replace('(enum.Enum):\n    TEA = "tea"\n    RUM = "rum"', "(enum.Flag): TEA = 1; RUM = 2; ALL = 3; RARE = 48")
+    assert harms(judged(*edit, source=source)) == expected
+
+
 def test_a_container_with_until_stays_at_the_active_version(judged):
     assert judged("Kind]()", "Kind](until=2)", *NEXT_VERSION) == []
 

@@ -142,11 +142,16 @@ def _properties(info: msgspec.Struct) -> Iterator[tuple[str, Any]]:
 
 
 def _enum(kind: Any) -> Shape:
-    values = {member.value for member in kind}  # without the combinations of a flag
-    members = {name: _scalar(member.value) for name, member in kind.__members__.items() if member.value in values}
     is_flag = issubclass(kind, Flag)
+    members = {name: _scalar(member.value) for name, member in kind.__members__.items() if not (is_flag and _is_combination(member))}
     is_open = any("_missing_" in vars(base) for base in kind.__mro__ if base not in (Enum, Flag)) or (is_flag and kind._boundary_ != STRICT)
     return Shape(ENUM, name=kind.__name__, members=members, traits=_present(flag=is_flag, open=is_open))
+
+
+def _is_combination(member: Flag) -> bool:
+    """Whether a member only names the bits of others, so that it changes whenever one of those is added."""
+    bits = [each.value for each in type(member) if each.value & member.value]
+    return len(bits) != 1 and sum(bits) == member.value
 
 
 def _record_traits(info: Any) -> Traits:

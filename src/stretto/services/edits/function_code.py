@@ -1,6 +1,7 @@
 """The statements of a user's functions, and their checksums. Both come from the source, so they outlast comments and Python's releases."""
 
 import ast
+import dis
 import re
 from collections.abc import Iterator
 from inspect import isfunction
@@ -64,8 +65,10 @@ def checksum_of(member: object, owner: type) -> int:
 
 
 def _named_by(function: FunctionType, owner: type) -> Iterator[tuple[str, Any]]:
-    for name in {name for code in codes_in(function.__code__) for name in code.co_names}:
-        for names in (function.__globals__, *map(vars, owner.__mro__)):
+    """The globals that a function loads, and the members of `owner` and its bases that it may load as attributes."""
+    instructions = (each for code in codes_in(function.__code__) for each in dis.get_instructions(code) if each.opcode in dis.hasname)
+    for name, is_global in {(each.argval, each.opname == "LOAD_GLOBAL") for each in instructions}:
+        for names in [function.__globals__] if is_global else map(vars, owner.__mro__):
             if name in names:
                 yield name, resolved(names[name])
 

@@ -105,8 +105,9 @@ class _Upgrade:
         match owner:
             case ast.Call(ast.Name("super")) if later and is_service_class(later[0]):
                 return later[0]
-            case ast.Name(name) if is_service_class(base := self._function.__globals__.get(name)):
-                return base if any(base.upgrade is each.upgrade for each in later) else None
+            case ast.Name(name):
+                base: Any = self._function.__globals__.get(name)
+                return base if is_service_class(base) and any(base.upgrade is each.upgrade for each in later) else None
         return None
 
     def _number(self, node: ast.AST, rise: _Rise) -> int | None:
@@ -129,7 +130,7 @@ class _Upgrade:
         number = self._number
 
         class Substitution(ast.NodeTransformer):
-            def visit(self, node: ast.AST) -> ast.AST:
+            def visit(self, node: ast.AST) -> Any:
                 return self.generic_visit(node) if (value := number(node, rise)) is None else ast.Constant(value)
 
         tree = ast.Expression(Substitution().visit(deepcopy(test)))
