@@ -24,7 +24,7 @@ from stretto.core.state_machine import Copy, NullMachine, StateMachine, Undo
 from stretto.core.write_digest import outcomes_differ, results_in, writes_in
 from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, Results, StoredChunk
-from stretto.replication.records import Committed, EpochBegan, Known, Outcome, RolledBack
+from stretto.replication.records import Committed, EpochBegan, Known, Outcome, RolledBack, effect_in, request_of
 from stretto.replication.rsm.checkpoint import Assembly, Head, without_sessions
 from stretto.replication.rsm.config_entries import configuration_in
 from stretto.replication.rsm.number_floor import PENDING
@@ -141,7 +141,7 @@ class _Log:
         pending, heads, fingerprint = self.pending, _Heads(), ""
         done = committed = time_ns = 0
         for record in self._own_records():
-            if type(record) is Request:
+            if isinstance(record, Request):
                 pending.append(record)
             elif type(record) is Committed:
                 committed = record.position
@@ -228,7 +228,7 @@ class _Replay:
         state = self.state
         if request.session == CONFIGURATION and (wanted := configuration_in(request)):
             self._versions.add(wanted.version)
-        results = state.append(request)
+        results = state.append(request_of(request), effect_in(request))
         if self._large:
             results = results and tuple(self._large.get(result, result) for result in results)
             self._large.clear()

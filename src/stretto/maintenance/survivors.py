@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from stretto.core.node import Message
 from stretto.replication.legacy_records import unconverted
 from stretto.replication.messages import Request, StoredChunk
-from stretto.replication.records import RolledBack
+from stretto.replication.records import RolledBack, request_of
 from stretto.replication.rsm.log import Log
 
 
@@ -40,7 +40,7 @@ def log_of(cluster_id: bytes, records: Iterable[Message]) -> Log:
     log = Log(0, cluster_id)
     for record in records:
         if isinstance(record, Request):
-            log.append(record)
+            log.append(request_of(record))
         elif isinstance(record, RolledBack):
             log.truncate(record.position)
         elif isinstance(record, StoredChunk) and record.following is None:

@@ -15,6 +15,7 @@ from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from stretto.testing.stage import CLIENT_BASE
+from support.old_logs import crash_as_release_0_9
 
 SETTLED_NS = 400_000_000
 PROTOCOLS = [name for name in catalog.protocol_names() if name != "unreplicated"]
@@ -363,7 +364,7 @@ def test_replays_that_contradict_their_own_digests_have_no_vote(sources, monkeyp
     monkeypatch.setattr("stretto.replication.edits.edit_check.EditCheck.enter_view", lambda _: None)  # the data is of release 0.8
     cluster = Cluster(sources, source=WITH_CLOCK, checkpoint_operations=8)
     for index in (1, 2):
-        cluster.crash(index)
+        crash_as_release_0_9(cluster, index)
     cluster.start(WITH_CLOCK, 1, 2, surcharge=5)
     cluster.do("forget", *range(1, 9))  # past a checkpoint
     cluster.roll(WITH_CLOCK, 1, 2, surcharge=5)
@@ -527,7 +528,7 @@ def test_after_a_crash_an_edit_of_acknowledged_data_needs_consent(sources, proto
     n = 3 if protocol == "adaptive" else 1
     cluster = Cluster(sources, protocol, n)
     for index in range(n):
-        cluster.crash(index)
+        crash_as_release_0_9(cluster, index)
     records = [list(cluster.ports[index].records) for index in range(n)]
     cluster.start(EDITED, *range(n))
     for index in range(n):
@@ -574,7 +575,7 @@ def test_different_initial_values_are_found_and_end_with_their_first_change(sour
 def test_a_call_whose_digest_was_not_stored_yet_is_still_named_after_an_edit(sources, method, unconfirmed):
     cluster = Cluster(sources)
     cluster.do(method, 0)
-    cluster.crash(2)
+    crash_as_release_0_9(cluster, 2)
     records = cluster.ports[2].records
     del records[max(index for index, record in enumerate(records) if isinstance(record, Request)) + 1 :]
     records.append(next(record for record in reversed(records) if isinstance(record, Outcome)))  # that of the call before
@@ -585,7 +586,7 @@ def test_a_call_whose_digest_was_not_stored_yet_is_still_named_after_an_edit(sou
 
 def test_a_call_that_was_rolled_back_does_not_confirm_its_method(sources):
     cluster = Cluster(sources)
-    cluster.crash(2)
+    crash_as_release_0_9(cluster, 2)
     records = cluster.ports[2].records
     position = max(index for index, record in enumerate(records) if isinstance(record, Request))
     forget = msgspec.structs.replace(records[position], operations=(ServiceCodec(cluster._service).encode("forget", (0,)),))
@@ -602,7 +603,7 @@ def test_a_call_that_was_rolled_back_does_not_confirm_its_method(sources):
 )
 def test_another_data_file_does_not_rewrite_calls_after_a_crash(sources, before, after, cause):
     cluster = Cluster(sources, source=before)
-    cluster.crash(2)
+    crash_as_release_0_9(cluster, 2)
     cluster.start(after, 2, surcharge=5)
     assert cluster.stopped[2].startswith(f"{cause} would change what acknowledged calls have stored")
 
@@ -611,7 +612,7 @@ def crashed_before_release_0_9(sources):
     """A cluster whose service stores a clock, with the records that release 0.8 writes."""
     cluster = Cluster(sources, source=WITH_CLOCK)
     for index in range(3):
-        cluster.crash(index)
+        crash_as_release_0_9(cluster, index)
         records = cluster.ports[index].records
         records[:] = [msgspec.structs.replace(each, is_strict=False) if isinstance(each, Outcome) else each for each in records]
     return cluster
@@ -619,7 +620,7 @@ def crashed_before_release_0_9(sources):
 
 def test_a_clock_excuses_no_replay_in_a_cluster_that_this_release_has_begun(sources):
     cluster = Cluster(sources, source=WITH_CLOCK)
-    cluster.crash(2)
+    crash_as_release_0_9(cluster, 2)
     cluster.start(WITH_CLOCK, 2, surcharge=5)
     assert "would change what acknowledged calls have stored" in cluster.stopped[2]
 
@@ -630,7 +631,7 @@ def test_an_edit_ends_the_excuse_for_a_clock(sources):
         cluster.start(edited, index)
     cluster.roll(edited, 2)  # its checkpoint replaces the calls of the old code
     cluster.do("pay", 4)
-    cluster.crash(2)
+    crash_as_release_0_9(cluster, 2)
     cluster.start(edited, 2, surcharge=5)
     assert "would change what acknowledged calls have stored" in cluster.stopped[2]
 

@@ -11,6 +11,7 @@ from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, WITH_FEE
+from support.old_logs import without_effects
 
 MS = 1_000_000
 STEP_NS = 10 * MS
@@ -137,6 +138,7 @@ def test_an_unfinished_drain_counts_as_a_crash(sources):
     assert cluster.replicas[0].drain.is_over
     cluster.exit(0)
     assert cluster.answered() - cluster.committed_keys(0)
+    cluster.ports[0].records = without_effects(cluster.ports[0].records)
     cluster.service = sources.load(WITH_FEE)
     check = cluster.restart(0).edit_check
     assert (check.was_stopped_cleanly, check.unconfirmed_methods()) == (False, ["charge"])

@@ -13,6 +13,7 @@ from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
 from support.edited_services import BOOKINGS, RENAMED, WITH_FEE
+from support.old_logs import crash_as_release_0_9
 
 SETTLED_NS = 200_000_000
 PROTOCOLS = catalog.protocol_names()
@@ -20,7 +21,7 @@ REPLICATED = [name for name in PROTOCOLS if name != "unreplicated"]
 
 
 class Cluster(Stage):
-    """A cluster that has charged 100. Replicas start with the present `service`."""
+    """A cluster that has charged 100. Replicas start with the present `service`, and after a crash from a log without effects."""
 
     def __init__(self, service, protocol="adaptive", **options):
         self.service = service
@@ -37,7 +38,7 @@ class Cluster(Stage):
     def restart_with(self, service, *indices, is_clean=False):
         self.service, indices = service, indices or range(self.config.n)
         for index in indices:
-            self.crash(index)
+            crash_as_release_0_9(self, index)
             if is_clean:
                 self.ports[index].records = list(self.replicas[index].final_records())
         for index in indices:
@@ -55,7 +56,7 @@ class Cluster(Stage):
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_only_the_first_start_with_an_edit_names_the_replayed_methods(sources, protocol):
     cluster = Cluster(sources.load(BOOKINGS), protocol, durable=True)
-    for source, total, methods in [(BOOKINGS, 100, set()), (WITH_FEE, 105, {"charge"}), (WITH_FEE, 105, set())]:
+    for source, total, methods in [(WITH_FEE, 105, {"charge"}), (WITH_FEE, 105, set())]:
         cluster.restart_with(sources.load(source))
         assert (cluster.totals(), cluster.edited_methods()) == ({total}, methods)
 
@@ -68,6 +69,7 @@ def test_a_replay_on_another_platform_counts_as_an_edit_once_one_is_stored(sourc
     cluster = Cluster(sources.load(BOOKINGS), durable=True)
     for platform, change in [("old", ""), ("new", "new (previously old)"), ("new", "")]:
         monkeypatch.setattr(PLATFORM, platform)
+        cluster.charge(2)
         cluster.restart_with(cluster.service)
         assert (cluster.replicas[0].edit_check.change(), cluster.edited_methods()) == (change, {"charge"} if change else set())
 

@@ -181,11 +181,11 @@ def test_leader_that_alone_is_edited_changes_no_state(sources):
     cluster = Cluster(sources.load(PLAIN))
     cluster.stop(0, 1, 2)
     cluster.start(cluster.service, 1, 2)
-    last = cluster.replicas[1].state.log.last
+    configuration = cluster.replicas[1].state.configuration
     cluster.start(sources.load(NOTED), 0)
     cluster.run(500 * MS)
     assert "code differs" in cluster.ports[0].stopped
-    assert cluster.replicas[1].state.log.last == last
+    assert cluster.replicas[1].state.configuration == configuration
     assert cluster.ask("take", 1) == OLD_ROW
 
 

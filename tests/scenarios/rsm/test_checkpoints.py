@@ -310,8 +310,8 @@ def watched(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     uncommitted: list[int] = []
     append = ReplicatedState.append
 
-    def noting(state: ReplicatedState, request: Request) -> Any:
-        results = append(state, request)
+    def noting(state: ReplicatedState, request: Request, *effect: Any) -> Any:
+        results = append(state, request, *effect)
         uncommitted.append(state.log.last - state.committed)
         return results
 

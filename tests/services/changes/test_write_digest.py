@@ -278,7 +278,7 @@ def test_the_work_grows_linearly_with_the_changes_and_not_with_the_list(monkeypa
     machine.run(lambda app: app.line.extend(range(2_000)))
     entry = machine.run(lambda app: [app.line.insert(0, app.line.pop()) for _ in range(50)])
     monkeypatch.setattr(write_digest, "encode", lambda value: encoded.append(value) or b"")
-    write_digest.changes(machine.write_digester()._covered, [entry])
+    write_digest.changes(machine.write_digester()._covered, [entry], None, [])
     assert len(encoded) == 100 * 6
 
 

@@ -13,7 +13,7 @@ from stretto.core.user_code import code_name
 from stretto.core.write_digest import writes_in
 from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
-from stretto.replication.records import EventHistory, Outcome, RolledBack
+from stretto.replication.records import EventHistory, Outcome, RolledBack, effect_in
 
 MAX_LEAVING_NS = 2_000_000_000
 """For how long a peer that has announced its shutdown may still serve, unless its exit is noticed; see `Drain`."""
@@ -90,7 +90,7 @@ class EditCheck(Part):
         return self._code.editable_operations(self.state.configuration.version).intersection(map(name_in, request.operations))
 
     def replay(self, record: Message) -> None:
-        if isinstance(record, Request):
+        if isinstance(record, Request) and effect_in(record) is None and self.state.results_at(self.state.log.last):
             for name in self._methods_in(record):
                 self._replayed[name] = self.state.log.last
                 self._first_calls.setdefault(name, self.state.log.last)

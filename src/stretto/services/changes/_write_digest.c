@@ -3,14 +3,14 @@
 
 #include <stdint.h>
 
-#define SHORT_BYTES 64 /* for more, zlib's CRC is faster despite the call */
+#define SHORT_BYTES 1024 /* for more, zlib's CRC is faster despite the call */
 
 /* What is taken from Python once */
 
 static PyObject *encode, *stored_bytes, *zlib_crc32, *raw_type, *end, *items_name, *value_name, *get_name;
-static PyObject *overwrite_key, *insert_key, *remove_key, *set_value, *set_item, *insert_item, *remove_item, *restore_items;
+static PyObject *overwrite_key, *insert_key, *remove_key, *set_value, *set_item, *insert_item, *remove_item, *restore_items, *withdraw;
 static long long digest_mask;
-static uint32_t crc_table[256];
+static uint32_t crc_tables[8][256]; /* of a byte that has 0 to 7 zeros after it */
 
 /* Functions that return int return whether they have succeeded; otherwise an exception is set. */
 
@@ -19,10 +19,15 @@ static uint32_t crc_table[256];
 static void
 add_bytes(uint32_t *crc, const void *data, Py_ssize_t size)
 {
+    const unsigned char *byte = data;
     uint32_t state = ~*crc;
 
-    for (const unsigned char *byte = data; size--; byte++)
-        state = crc_table[(state ^ *byte) & 255] ^ state >> 8;
+    for (; size >= 8; size -= 8, byte += 8)
+        state = crc_tables[7][(state ^ byte[0]) & 255] ^ crc_tables[6][(state >> 8 ^ byte[1]) & 255] ^
+                crc_tables[5][(state >> 16 ^ byte[2]) & 255] ^ crc_tables[4][state >> 24 ^ byte[3]] ^ crc_tables[3][byte[4]] ^
+                crc_tables[2][byte[5]] ^ crc_tables[1][byte[6]] ^ crc_tables[0][byte[7]];
+    for (; size--; byte++)
+        state = crc_tables[0][(state ^ *byte) & 255] ^ state >> 8;
     *crc = ~state;
 }
 
@@ -114,11 +119,30 @@ sum_of(PyObject *Py_UNUSED(module), PyObject *arguments)
 
 /* Undo steps; see `_Rewind` */
 
-/* A covered container. It owns `held`, its items or its value, and `hashes`, by key; both are NULL until a step needs them. */
+/* A covered container. It owns `held`, its items or its value, and the dicts; all are NULL until a step needs them. */
 typedef struct {
-    PyObject *container, *held, *hashes;
+    PyObject *container, *name, *held;
+    PyObject *hashes; /* by key, the hash of the item before the steps so far, and above CALL_SHIFT the call of the last of them */
+    PyObject *later;  /* by key, that step; only in an entry of several calls */
     uint32_t seed;
+    Py_ssize_t appended; /* how many last items of a List the steps so far have taken back, without a `splice` yet */
+    Py_ssize_t noted;    /* how many of those are in `made` */
+    long long call;      /* the number of the present call, from 1; 0 for a single one */
 } Covered;
+
+#define CALL_SHIFT 32
+
+/* Append a change to `made`, unless that is None. Steals `change`, which may be NULL. */
+static int
+note(PyObject *made, PyObject *change)
+{
+    int works = change != NULL && PyList_Append(made, change) == 0;
+
+    Py_XDECREF(change);
+    return works;
+}
+
+#define NOTE(made, change) ((made) == Py_None || note(made, change))
 
 /* The value of a key, as a new reference; NULL if it has none, or with an exception. */
 static PyObject *
@@ -133,26 +157,54 @@ value_of(PyObject *items, PyObject *key)
     return value;
 }
 
-/* `old`: NULL if the key was missing. */
+/* Set a key of a dict that may still be NULL. */
 static int
-take_key(uint64_t *change, Covered *covered, PyObject *key, PyObject *old, int is_cell)
+set_key(PyObject **dict, PyObject *key, PyObject *value)
 {
-    PyObject *known, *value = NULL, *number = NULL;
+    return value != NULL && (*dict != NULL || (*dict = PyDict_New()) != NULL) && PyDict_SetItem(*dict, key, value) == 0;
+}
+
+/* The value that a step of a key has replaced; NULL if the key was missing. */
+static PyObject *
+replaced_by(PyObject *step)
+{
+    return PyTuple_GET_SIZE(step) > 3 ? PyTuple_GET_ITEM(step, 3) : NULL;
+}
+
+/* `value`: NULL for a removal. */
+static int
+note_key(Covered *covered, PyObject *made, PyObject *key, PyObject *value)
+{
+    return NOTE(made, PyTuple_Pack(value == NULL ? 2 : 3, covered->name, key, value));
+}
+
+static int
+take_key(uint64_t *change, Covered *covered, PyObject *made, PyObject *key, PyObject *step, int is_cell)
+{
+    PyObject *known = NULL, *later, *value = NULL, *number = NULL, *old = replaced_by(step);
     uint64_t before = 0;
     uint32_t crc = covered->seed;
     int works;
 
-    if ((covered->hashes == NULL && (covered->hashes = PyDict_New()) == NULL) || !add_value(&crc, key))
+    if (!add_value(&crc, key) || (covered->hashes != NULL && PyDict_GetItemRef(covered->hashes, key, &known) < 0))
         return 0;
-    if ((known = PyDict_GetItemWithError(covered->hashes, key)) != NULL)
-        *change += PyLong_AsUnsignedLongMask(known);
-    else if (!PyErr_Occurred())
+    if (known == NULL) {
         value = is_cell ? Py_NewRef(covered->held) : value_of(covered->held, key);
-    works = (value != NULL ? add_hash(change, crc, value) : !PyErr_Occurred()) && (old == NULL || add_hash(&before, crc, old)) &&
-            (number = PyLong_FromLong(before & digest_mask)) != NULL && PyDict_SetItem(covered->hashes, key, number) == 0;
+        works = (value != NULL ? add_hash(change, crc, value) : !PyErr_Occurred()) && note_key(covered, made, key, value);
+    }
+    else {
+        long long after = PyLong_AsLongLong(known);
+
+        *change += after & digest_mask;
+        works = after >> CALL_SHIFT == covered->call || /* else our value is the one that a later call has replaced */
+                ((later = PyDict_GetItemWithError(covered->later, key)) != NULL && note_key(covered, made, key, replaced_by(later)));
+    }
+    works = works && (old == NULL || add_hash(&before, crc, old)) && (!covered->call || set_key(&covered->later, key, step)) &&
+            set_key(&covered->hashes, key, number = PyLong_FromLongLong((before & digest_mask) | covered->call << CALL_SHIFT));
     *change -= before;
     Py_XDECREF(number);
     Py_XDECREF(value);
+    Py_XDECREF(known);
     return works;
 }
 
@@ -168,7 +220,7 @@ add_neighbours(uint64_t *sum, uint32_t seed, PyObject *left, PyObject *items, Py
 
 /* Replace the items from `start` to `stop` by `old`, and append to `redo` how to take that back. Steals `old`, which may be NULL. */
 static int
-splice(uint64_t *change, Covered *covered, PyObject *redo, Py_ssize_t start, Py_ssize_t stop, PyObject *old)
+splice(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, Py_ssize_t start, Py_ssize_t stop, PyObject *old)
 {
     PyObject *items = covered->held, *new = NULL, *again = NULL;
     Py_ssize_t length = PyList_GET_SIZE(items);
@@ -178,6 +230,7 @@ splice(uint64_t *change, Covered *covered, PyObject *redo, Py_ssize_t start, Py_
     int works = old != NULL && (new = PyList_GetSlice(items, start, stop)) != NULL &&
                 add_neighbours(change, covered->seed, left, new, right) && add_neighbours(&before, covered->seed, left, old, right) &&
                 (again = Py_BuildValue("OnnO", items, start, start + PyList_GET_SIZE(old), new)) != NULL &&
+                NOTE(made, Py_BuildValue("O(OO)O", covered->name, PyTuple_GET_ITEM(again, 1), PyTuple_GET_ITEM(again, 2), new)) &&
                 PyList_Append(redo, again) == 0 && PyList_SetSlice(items, start, stop, old) == 0;
 
     *change -= before;
@@ -187,70 +240,126 @@ splice(uint64_t *change, Covered *covered, PyObject *redo, Py_ssize_t start, Py_
     return works;
 }
 
+/* The appends of the present call are a change of their own, but all in a row are one `splice`. */
+static int
+note_appends(Covered *covered, PyObject *made)
+{
+    Py_ssize_t length = covered->appended ? PyList_GET_SIZE(covered->held) : 0;
+    Py_ssize_t start = length - covered->appended, stop = length - covered->noted;
+
+    covered->noted = covered->appended;
+    return start == stop || NOTE(made, Py_BuildValue("O(nn)N", covered->name, start, start, PyList_GetSlice(covered->held, start, stop)));
+}
+
+/* `_Rewind._take_appends` */
+static int
+take_appends(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made)
+{
+    Py_ssize_t count = covered->appended, length = count ? PyList_GET_SIZE(covered->held) : 0;
+
+    if (!note_appends(covered, made))
+        return 0;
+    covered->appended = covered->noted = 0;
+    return count == 0 || splice(change, covered, redo, Py_None, length - count, length, PyList_New(0));
+}
+
 /* `_splice_of` */
 static int
-take_list_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *step)
+take_list_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, PyObject *step)
 {
     PyObject *undo = PyTuple_GET_ITEM(step, 0), *container, *old;
     Py_ssize_t length = PyList_Size(covered->held), index, previous_length;
 
     if (length < 0)
         return 0;
+    if (undo == remove_item && PyTuple_GET_SIZE(step) == 4 && PyLong_AsSsize_t(PyTuple_GET_ITEM(step, 2)) == -1 &&
+        PyLong_AsSsize_t(PyTuple_GET_ITEM(step, 3)) == length - covered->appended - 1) {
+        covered->appended++;
+        return 1;
+    }
+    length -= covered->appended;
+    if (PyErr_Occurred() || !take_appends(change, covered, redo, made))
+        return 0;
     if (undo == restore_items)
         return PyArg_ParseTuple(step, "OOO!", &undo, &container, &PyList_Type, &old) &&
-               splice(change, covered, redo, 0, length, Py_NewRef(old));
+               (length + PyList_GET_SIZE(old) == 0 || splice(change, covered, redo, made, 0, length, Py_NewRef(old)));
     if (undo == set_item) {
         if (!PyArg_ParseTuple(step, "OOnO", &undo, &container, &index, &old))
             return 0;
         index += index < 0 ? length : 0;
-        return splice(change, covered, redo, index, index + 1, Py_BuildValue("[O]", old));
+        return splice(change, covered, redo, made, index, index + 1, Py_BuildValue("[O]", old));
     }
     if (undo == insert_item)
         return PyArg_ParseTuple(step, "OOnOn", &undo, &container, &index, &old, &previous_length) &&
-               (length >= previous_length || splice(change, covered, redo, index, index, Py_BuildValue("[O]", old)));
+               (length >= previous_length || splice(change, covered, redo, made, index, index, Py_BuildValue("[O]", old)));
     if (!PyArg_ParseTuple(step, "OOnn", &undo, &container, &index, &previous_length))
         return 0;
     index = index < 0 ? previous_length : index;
-    return length <= previous_length || splice(change, covered, redo, index, index + 1, PyList_New(0));
+    return length <= previous_length || splice(change, covered, redo, made, index, index + 1, PyList_New(0));
 }
 
 static int
-take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *step)
+take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, PyObject *step)
 {
     PyObject *undo;
     int is_cell, is_list;
 
-    if (!PyTuple_Check(step) || PyTuple_GET_SIZE(step) < 3)
+    if (PyTuple_Check(step) && PyTuple_GET_SIZE(step) && PyTuple_GET_ITEM(step, 0) == withdraw)
         return 1;
+    if (!PyTuple_Check(step) || PyTuple_GET_SIZE(step) < 3)
+        return NOTE(made, Py_NewRef(Py_None));
     while (covered->container != NULL && covered->container != PyTuple_GET_ITEM(step, 1))
         covered++;
     undo = PyTuple_GET_ITEM(step, 0);
     is_cell = undo == set_value;
     is_list = undo == set_item || undo == insert_item || undo == remove_item || undo == restore_items;
     if (covered->container == NULL || !(is_cell || is_list || undo == overwrite_key || undo == insert_key || undo == remove_key))
-        return 1;
+        return NOTE(made, Py_NewRef(Py_None));
     if (covered->held == NULL && (covered->held = PyObject_GetAttr(covered->container, is_cell ? value_name : items_name)) == NULL)
         return 0;
     if (is_list)
-        return take_list_step(change, covered, redo, step);
-    return take_key(change, covered, is_cell ? Py_None : PyTuple_GET_ITEM(step, 2),
-                    PyTuple_GET_SIZE(step) > 3 ? PyTuple_GET_ITEM(step, 3) : NULL, is_cell);
+        return take_list_step(change, covered, redo, made, step);
+    return take_key(change, covered, made, is_cell ? Py_None : PyTuple_GET_ITEM(step, 2), step, is_cell);
+}
+
+/* Go back to the previous call with any steps, and store the number of changes of the present one. `left`: its steps. */
+static int
+take_call(Covered *covered, PyObject *made, PyObject *counts, Py_ssize_t *call, Py_ssize_t *left, Py_ssize_t *noted)
+{
+    Py_ssize_t ended = *call;
+
+    while (*left == 0 && --*call >= 0)
+        *left = PyLong_AsSsize_t(PyList_GET_ITEM(counts, *call));
+    for (; covered->container != NULL; covered++) {
+        covered->call = *call + 1;
+        if (!note_appends(covered, made))
+            return 0;
+    }
+    if (ended < PyList_GET_SIZE(counts) && PyList_SetItem(counts, ended, PyLong_FromSsize_t(PyList_GET_SIZE(made) - *noted)) < 0)
+        return 0;
+    *noted = PyList_GET_SIZE(made);
+    return !PyErr_Occurred();
 }
 
 static PyObject *
-take_entry(Covered *covered, PyObject *redo, PyObject *entry)
+take_entry(Covered *covered, PyObject *redo, PyObject *made, PyObject *counts, PyObject *entry)
 {
     PyObject *undos = PySequence_Fast(entry, "an entry is a sequence of undo data");
     uint64_t change = 0;
-    int works = undos != NULL;
+    Py_ssize_t call = PyList_GET_SIZE(counts), left = 0, noted = 0;
+    int works = undos != NULL, has_calls = call > 0;
 
     for (Py_ssize_t i = works ? PySequence_Fast_GET_SIZE(undos) : 0; works && i--;) {
         PyObject *steps = PySequence_Fast_GET_ITEM(undos, i);
 
         works = PyList_Size(steps) >= 0;
-        for (Py_ssize_t j = 0; works && j < PyList_GET_SIZE(steps); j++)
-            works = take_step(&change, covered, redo, PyList_GET_ITEM(steps, j));
+        for (Py_ssize_t j = 0; works && j < PyList_GET_SIZE(steps); j++, left--)
+            works = (!has_calls || left || take_call(covered, made, counts, &call, &left, &noted)) &&
+                    take_step(&change, covered, redo, made, PyList_GET_ITEM(steps, j));
     }
+    works = works && (!has_calls || take_call(covered, made, counts, &call, &left, &noted));
+    for (; works && covered->container != NULL; covered++)
+        works = take_appends(&change, covered, redo, made);
     Py_XDECREF(undos);
     return works ? PyLong_FromUnsignedLongLong(change & digest_mask) : NULL;
 }
@@ -269,19 +378,22 @@ restore_lists(PyObject *redo)
 static PyObject *
 changes(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    PyObject *containers, *entries, *found = NULL, *redo = NULL;
+    PyObject *containers, *entries, *made, *counts, *found = NULL, *redo = NULL;
     Covered *covered;
-    int works = 1;
+    int works;
 
-    if (!PyArg_ParseTuple(arguments, "O!O", &PyTuple_Type, &containers, &entries))
+    if (!PyArg_ParseTuple(arguments, "O!OOO!", &PyTuple_Type, &containers, &entries, &made, &PyList_Type, &counts))
         return NULL;
     if ((covered = PyMem_Calloc(PyTuple_GET_SIZE(containers) + 1, sizeof(Covered))) == NULL) /* the last one ends a search */
         return PyErr_NoMemory();
-    for (Py_ssize_t i = 0; works && i < PyTuple_GET_SIZE(containers); i++)
-        works = PyArg_ParseTuple(PyTuple_GET_ITEM(containers, i), "OI", &covered[i].container, &covered[i].seed);
-    works = works && (redo = PyList_New(0)) != NULL && (found = PySequence_List(entries)) != NULL;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(containers); i++) {
+        PyObject **fields = PySequence_Fast_ITEMS(PyTuple_GET_ITEM(containers, i));
+
+        covered[i] = (Covered){.container = fields[0], .seed = PyLong_AsUnsignedLongMask(fields[1]), .name = fields[2]};
+    }
+    works = (redo = PyList_New(0)) != NULL && (found = PySequence_List(entries)) != NULL;
     for (Py_ssize_t i = works ? PyList_GET_SIZE(found) : 0; works && i--;) {
-        PyObject *change = take_entry(covered, redo, PyList_GET_ITEM(found, i));
+        PyObject *change = take_entry(covered, redo, made, counts, PyList_GET_ITEM(found, i));
 
         works = change != NULL && PyList_SetItem(found, i, change) == 0;
     }
@@ -290,6 +402,7 @@ changes(PyObject *Py_UNUSED(module), PyObject *arguments)
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(containers); i++) {
         Py_XDECREF(covered[i].held);
         Py_XDECREF(covered[i].hashes);
+        Py_XDECREF(covered[i].later);
     }
     PyMem_Free(covered);
     Py_XDECREF(redo);
@@ -311,17 +424,20 @@ PyInit__write_digest(void)
     static PyObject *list_type;
 
     for (uint32_t byte = 0; byte < 256; byte++) {
-        crc_table[byte] = byte;
-        for (int bit = 0; bit < 8; bit++)
-            crc_table[byte] = crc_table[byte] >> 1 ^ (crc_table[byte] & 1 ? 0xedb88320 : 0);
+        uint32_t state = byte;
+
+        for (int bit = 0; bit < 64; bit++)
+            crc_tables[bit / 8][byte] = state = state >> 1 ^ (state & 1 ? 0xedb88320 : 0);
     }
     if (!(import("stretto.core.state_machine", "encode", &encode) && import("zlib", "crc32", &zlib_crc32) &&
           import("msgspec", "Raw", &raw_type) && import("builtins", "setattr", &set_value) &&
           import_number("stretto.core.write_digest", "DIGEST_MASK", &digest_mask) &&
-          import("stretto.services.changes.write_digest", "stored_bytes", &stored_bytes) && import("stretto.services.changes.write_digest", "_END", &end) &&
+          import("stretto.services.changes.write_digest", "stored_bytes", &stored_bytes) &&
+          import("stretto.services.changes.write_digest", "_END", &end) &&
           import(CONTAINERS, "_overwrite", &overwrite_key) && import(CONTAINERS, "insert", &insert_key) &&
           import(CONTAINERS, "_remove", &remove_key) && import(CONTAINERS, "_set_item", &set_item) &&
           import(CONTAINERS, "_insert_item", &insert_item) && import(CONTAINERS, "_remove_item", &remove_item) &&
+          import("stretto.services.definition", "_withdraw", &withdraw) &&
           import(CONTAINERS, "List", &list_type) && (restore_items = PyObject_GetAttrString(list_type, "restore")) != NULL &&
           (items_name = PyUnicode_InternFromString("_items")) != NULL && (value_name = PyUnicode_InternFromString("_value")) != NULL &&
           (get_name = PyUnicode_InternFromString("get")) != NULL))

@@ -1,0 +1,147 @@
+"""The effects of the log with which a view starts, and the mark that follows a restart.
+
+Restarted replicas may have other code. Two things could then give one position two effects:
+
+1. A replica lacks an answered call, and executes it. So votes and the StartView offer their effects, and nobody enters the view before it
+   has those; see `stretto.replication.recovery.effect_transfer`. The leader takes them from a vote of the latest view.
+2. A replica that has not voted has executed further calls with the old code. Their clients repeat them, and the new code executes them in
+   the same order. The late replica then finds its hashes in the group's log, and keeps its own effects. So the first view after a restart
+   has a *mark*: an empty entry after the longest prefix that a voter has. No later entry can have completed, and all later hashes are new.
+
+A configuration must stay the last entry, since it may be committed. A view whose merged log ends with one serves no call, and the next view
+brings the mark. A cluster that awaits its first configuration needs none.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from stretto.core.node import Address
+from stretto.replication.messages import VIEW_MARK, EffectsChunk, GetStartView, Offer, Request, StartView
+from stretto.replication.part import Part, Shared
+from stretto.replication.recovery.effect_transfer import EffectTransfer, OfferedEffects
+from stretto.replication.rsm.state import EffectsByHash
+from stretto.replication.rto import Backoff
+
+_MAX_DOUBLINGS = 5
+"""The number of times that the wait for a chunk doubles."""
+
+
+class ViewLog(Part):
+    """The part of a replica that offers and fetches the effects for a view change. `on_progress` is called after each fetched chunk."""
+
+    def __init__(self, shared: Shared, effects: EffectTransfer, on_progress: Callable[[], None]) -> None:
+        super().__init__(shared)
+        self.source: Address = self.group.index
+        """The replica from which we fetch."""
+        self._offered = OfferedEffects()
+        self._is_answering = False  # whether `source` has sent a chunk since the timer last fired
+        self._has_restarted = False
+        self._mark_last = 0  # the last position of the log with which our last view has started, if that has a mark
+        self._effects = effects
+        self._on_progress = on_progress
+        self._backoff = Backoff(shared.config.timeouts.ns("retransmit"), _MAX_DOUBLINGS)
+        effects.receivers.append(self._on_chunk)
+        self.timers = {"view_effects": self._on_timer}
+
+    # The mark
+
+    def note_restart(self) -> None:
+        """This process goes on from the log of an earlier one."""
+        self._has_restarted = self.state.keeps_effects and bool(self.group.peers)
+
+    @property
+    def needs_mark(self) -> bool:
+        """Whether we have restarted, and no mark is committed since. An uncommitted one may be dropped with its view."""
+        return self._has_restarted and not (self._mark_last and self.state.committed_in_view >= self._mark_last)
+
+    def new_mark(self) -> Request:
+        """The mark for the view that we start."""
+        return Request(self.group.index, VIEW_MARK, self.group.view, 0, 0, ())
+
+    def take_over(self, former: ViewLog) -> None:
+        self._has_restarted = former.needs_mark and bool(self.group.peers)
+
+    # Offering
+
+    def offer(self, base: int, last: int) -> Offer | None:
+        """The offer for our entries after `base`, up to `last`; None if we keep no effects."""
+        if not self.state.keeps_effects:
+            return None
+        return self._effects.offer(base + 1, max(base, min(last, self.state.effects.stored.offered_until)))
+
+    def offered_bytes(self, base: int) -> int:
+        """The size of the effects that an offer for the entries after `base` stands for."""
+        stored = self.state.effects.stored
+        first = max(base, self.state.log.start)
+        return stored.size_at(max(first, stored.offered_until)) - stored.size_at(first)
+
+    def with_offer(self, start_view: StartView, last: int, last_hash: bytes) -> StartView:
+        """The StartView of our view, as we send it. `last`, `last_hash`: the end of our log when we entered.
+
+        Compacted entries have lost their effects. They are committed, so the message leaves them out, and its receiver fetches them.
+        """
+        log, base = self.state.log, start_view.commit_base
+        if not self.state.keeps_effects or not start_view.entries:
+            return start_view
+        if base < log.start:
+            start, summary = (log.start, log.hash_at(log.start)) if log.start < last else (last, last_hash)
+            start_view = replace(start_view, commit_base=start, commit_base_hash=summary, entries=start_view.entries[start - base :])
+            base = start
+        offer = self.offer(base, base + len(start_view.entries)) if start_view.entries else None
+        return start_view if offer is None or offer.last == base else replace(start_view, offer=offer)
+
+    # Fetching
+
+    @property
+    def is_fetching(self) -> bool:
+        """Whether an offered effect is still missing."""
+        return self._offered.request is not None
+
+    def awaits(self, source: Address, base: int, base_hash: bytes, entries: Sequence[Request], offer: Offer) -> bool:
+        """Take a peer's offer for the entries after `base`. Returns whether we must fetch effects first, and begins with that."""
+        if self.is_fetching and self._is_answering:  # each peer repeats the StartView, and may have other bytes
+            return True
+        self._offered.expect(base, base_hash, entries, offer, self._is_logged)
+        self.source, self._is_answering = source, True
+        self._ask()
+        return self.is_fetching
+
+    def _is_logged(self, position: int, summary: bytes) -> bool:
+        return position <= self.state.committed or self.state.log.matches(position, summary)
+
+    def _ask(self) -> None:
+        if (request := self._offered.request) is None:
+            return self.port.cancel_timer("view_effects")
+        self.port.send(self.source, request)
+        return self.port.set_timer("view_effects", self._backoff.after((request.first, request.offset)))
+
+    def _on_chunk(self, source: Address, message: EffectsChunk) -> None:
+        if self._offered.add(message):
+            self._is_answering = True
+            self._ask()
+            self._on_progress()
+
+    def _on_timer(self) -> None:
+        """The source may have failed, or compacted the entry. Then another StartView helps, if the view has started."""
+        self._is_answering = False
+        self._ask()
+        if not self.group.is_leader:
+            self.group.send_to_peers(GetStartView(self.group.incarnations, self.group.view))
+
+    def leave_view(self) -> None:
+        """See `Part`. The next view probably needs the same effects, so what has arrived stays."""
+        self._offered.pause()
+        self.port.cancel_timer("view_effects")
+
+    def take_effects(self, start_view: StartView) -> EffectsByHash:
+        """We adopt the log of this view now: return the effects that peers have offered."""
+        self._has_restarted = self.needs_mark
+        has_mark = any(entry.session == VIEW_MARK for entry in start_view.entries)
+        self._mark_last = start_view.commit_base + len(start_view.entries) if has_mark else 0
+        self.port.cancel_timer("view_effects")
+        return self._offered.take()
+
+    def snapshot(self) -> Any:
+        return [self.needs_mark, self._mark_last, self._offered.snapshot(), self.is_fetching and [self.source, self._is_answering]]
