@@ -13,7 +13,7 @@ from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import Sequenced, SessionOpened
 from stretto.protocols.nopaxos.replica import NoPaxosReplica
-from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, Actions, Gate, Intake, Rules
+from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, Actions, Gate, Rules
 from stretto.replication.group import Group, Status, cluster_id_of
 from stretto.replication.messages import (
     BootstrapReply,
@@ -96,12 +96,10 @@ def prepare(view: int = VIEW, incarnations: tuple[int, ...] = KNOWN) -> Prepare:
     return Prepare(incarnations, view, 1, b"", [], 0, False)
 
 
-def test_a_paused_gate_keeps_requests_and_only_restrict_opens_a_closed_one() -> None:
+def test_a_paused_gate_keeps_requests() -> None:
     gate = Recorder(REQUEST_RULES)
-    close, reopen = (partial(gate.gate.restrict, intake) for intake in (Intake.CLOSED, Intake.OPEN))
-    steps = [gate.gate.pause, gate.gate.resume, gate.gate.pause, reopen, close, gate.gate.resume, gate.gate.pause, reopen]
-    taken = [step() or gate.take(CLIENT, request()) for step in steps]
-    assert taken == [["keep"], ["accept"], ["keep"], ["keep"], *["shutting_down"] * 3, ["accept"]]
+    taken = [step() or gate.take(CLIENT, request()) for step in (gate.gate.pause, gate.gate.resume)]
+    assert taken == [["keep"], ["accept"]]
 
 
 def test_a_request_is_accepted_from_its_client_alone() -> None:

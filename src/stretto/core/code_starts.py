@@ -54,27 +54,12 @@ def replacing_deployment(node: DeployableReplica, ask: AskPeers) -> Deployment |
     return None if may_start else deployment
 
 
-def unchecked_methods(node: EditableReplica, ask: AskPeers) -> list[str]:
-    """The methods whose calls other code has replayed, if nothing can check what they have stored.
+def methods_without_effects(node: EditableReplica) -> list[str]:
+    """The methods whose calls other code has executed at this start, if no stored write digest confirms what they have stored.
 
-    Peers check that if f+1 of them run with their data: one has each acknowledged call, and they compare their data with ours. A peer that
-    is still resuming counts: it has passed its own checks, and may be waiting for our answer.
+    The log of release 0.9 has no effects. After its orderly stop, a majority has committed the calls that remain, and its data prevails.
     """
-    methods = node.edit_check.unconfirmed_methods()
-    if not methods or node.edit_check.was_stopped_cleanly:
-        return []
-    peers = ask()
-    return [] if sum(peer.has_state or peer.status == "resuming" for peer in peers) > _f(peers) else methods
-
-
-def methods_before_entry(node: DeployableReplica) -> list[str]:
-    """The methods whose calls the code of a deployment has replayed unconfirmed, if the log ends with its uncommitted entry.
-
-    Any other replica that has missed the entry gets a checkpoint in place of its state. This one would commit the entry, and keep what the
-    new code has made of the old code's calls.
-    """
-    proposed = node.proposed_deployment
-    return node.edit_check.edited_methods() if proposed is not None and proposed.new == node.edit_check.fingerprint else []
+    return [] if node.edit_check.was_stopped_cleanly else node.edit_check.edited_methods()
 
 
 def deployment_run_in(node: DeployableReplica) -> int:

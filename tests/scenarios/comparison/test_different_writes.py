@@ -5,11 +5,12 @@ import pytest
 
 from stretto import catalog
 from stretto.core.cluster_version import Since
+from stretto.core.code_starts import methods_without_effects
 from stretto.core.config import Limits
 from stretto.core.protocol import Backup, Start
 from stretto.core.write_digest import results_in, writes_in
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Fetch, FetchCheckpoint, Request, StoredChunk, WriteDigests
-from stretto.replication.records import Outcome, RolledBack, Verdict, is_outvoted
+from stretto.replication.records import Outcome, Verdict, is_outvoted
 from stretto.runtime.admin.health import is_whole, warned
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
@@ -571,8 +572,8 @@ def test_different_initial_values_are_found_and_end_with_their_first_change(sour
     assert (cluster.stopped, cluster.warning()) == ({}, "")
 
 
-@pytest.mark.parametrize(("method", "unconfirmed"), [("forget", ["forget"]), ("pay", [])], ids=["first call", "second call"])
-def test_a_call_whose_digest_was_not_stored_yet_is_still_named_after_an_edit(sources, method, unconfirmed):
+@pytest.mark.parametrize("method", ["forget", "pay"], ids=["first call", "second call"])
+def test_a_call_whose_digest_was_not_stored_yet_is_still_named_after_an_edit(sources, method):
     cluster = Cluster(sources)
     cluster.do(method, 0)
     crash_as_release_0_9(cluster, 2)
@@ -580,20 +581,7 @@ def test_a_call_whose_digest_was_not_stored_yet_is_still_named_after_an_edit(sou
     del records[max(index for index, record in enumerate(records) if isinstance(record, Request)) + 1 :]
     records.append(next(record for record in reversed(records) if isinstance(record, Outcome)))  # that of the call before
     cluster.start(COMMENTED, 2)
-    edit_check = cluster.replicas[2].edit_check
-    assert (edit_check.edited_methods(), edit_check.unconfirmed_methods()) == ([method], unconfirmed)
-
-
-def test_a_call_that_was_rolled_back_does_not_confirm_its_method(sources):
-    cluster = Cluster(sources)
-    crash_as_release_0_9(cluster, 2)
-    records = cluster.ports[2].records
-    position = max(index for index, record in enumerate(records) if isinstance(record, Request))
-    forget = msgspec.structs.replace(records[position], operations=(ServiceCodec(cluster._service).encode("forget", (0,)),))
-    records[position:position] = [forget, RolledBack(cluster.replicas[0].state.log.last - 1)]
-    records.append(msgspec.structs.replace(forget, number=forget.number + 1))
-    cluster.start(COMMENTED, 2)
-    assert cluster.replicas[2].edit_check.unconfirmed_methods() == ["forget"]
+    assert methods_without_effects(cluster.replicas[2]) == [method]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple, cast
 
-from stretto.core.code_starts import deployment_run_in, majority_serves, methods_before_entry, replacing_deployment, unchecked_methods
+from stretto.core.code_starts import deployment_run_in, majority_serves, methods_without_effects, replacing_deployment
 from stretto.core.deployment import Deployment, number_of
 from stretto.core.node import Address
 from stretto.core.protocol import Start
@@ -184,7 +184,7 @@ class Deployer:
         if self._starting is None:
             return
         ask = partial(self._ask_peers, host)
-        is_refused = bool(node.replay_objection) or (not host.crashed and bool(methods_before_entry(node) or unchecked_methods(node, ask)))
+        is_refused = bool(node.replay_objection) or (not host.crashed and bool(methods_without_effects(node)))
         edition = self._processes[host.address].edition
         if self._wanted is not None and node.deployment == self._wanted[0] and not self._peers_of(host):
             # A server without peers commits its whole log at its start. With the old files, it has thereby gone back.

@@ -1,22 +1,20 @@
-"""The edit check: finds the logged calls that a start has executed with other code than before, or on another platform.
+"""The edit check: finds the calls that a start has executed with other code than before, or on another platform.
 
-Their results are the same, or the replay check would stop the replica, but their writes may differ unless a stored write digest confirms
-them. The host decides what follows; see `stretto.runtime.server.code_warnings`.
+A start executes only the entries that have no effect, as in a log of release 0.9. Their results are the same, or the replay check would
+stop the replica, but their writes may differ unless a stored write digest confirms them. The host then refuses the start; see
+`stretto.runtime.server.code_warnings`.
 """
 
 from collections.abc import Collection
 
 from stretto.core.cluster_version import Since
-from stretto.core.node import Address, Message
+from stretto.core.node import Message
 from stretto.core.state_machine import name_in
 from stretto.core.user_code import code_name
 from stretto.core.write_digest import writes_in
 from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
-from stretto.replication.records import EventHistory, Outcome, RolledBack, effect_in
-
-MAX_LEAVING_NS = 2_000_000_000
-"""For how long a peer that has announced its shutdown may still serve, unless its exit is noticed; see `Drain`."""
+from stretto.replication.records import EventHistory, Outcome, effect_in
 
 
 class EditCheck(Part):
@@ -27,7 +25,6 @@ class EditCheck(Part):
         self._code = self.state.user_code
         self.fingerprint = "" if self._code is None else self._code.fingerprint
         self.was_stopped_cleanly = False
-        self._leaving_until_ns: dict[Address, int] = {}
         self._has_begun = False
         self._first_view_after = 0  # the end of the log when this start first began a view
         self.stored_fingerprint = ""  # the last fingerprint that this start found on the disk; release 0.3 stores none
@@ -35,16 +32,11 @@ class EditCheck(Part):
         self._stored_platform = ""  # release 0.4 stores none
         self._was_strict = False  # see `Outcome.is_strict`
         self._replayed: dict[str, int] = {}  # the operations that no checkpoint or write digest covers, each with its last position
-        self._first_calls: dict[str, int] = {}  # the operations since the checkpoint, each with its first position
-        self._confirmed = 0  # the last position whose stored write digest the replay has repeated
         self.code = code_name(self.fingerprint, self._platform)
         self.outvoted_code = ""
 
     def edited_methods(self) -> list[str]:
         return sorted(self._replayed) if self.change() else []
-
-    def unconfirmed_methods(self) -> list[str]:
-        return sorted(name for name, position in self._first_calls.items() if position > self._confirmed) if self.change() else []
 
     def change(self) -> str:
         changes = [] if self.stored_fingerprint in ("", self.fingerprint) else ["edited code"]
@@ -63,9 +55,10 @@ class EditCheck(Part):
         self.outvoted_code = previous if may_precede_edit and set(codes) == {self.code} else self.code
         return self.outvoted_code
 
-    def outcome(self, history: EventHistory | None = None, *, is_undrained: bool = False) -> Outcome:
-        """The record of the committed outcome, with the code that executes the log."""
+    def outcome(self, history: EventHistory | None = None) -> Outcome:
+        """The record of the committed outcome, with the code that executes the log. With a `history`, it follows a final checkpoint."""
         digest = self.state.outcome_at(self.state.committed)
+        is_undrained = history is not None and self.state.committed < self.state.log.last
         return Outcome(digest, history, self.fingerprint, self._platform, is_undrained=is_undrained, is_strict=self._is_strict())
 
     def _is_strict(self) -> bool:
@@ -81,9 +74,6 @@ class EditCheck(Part):
     def unsafe_fields(self) -> list[str]:
         return list(self.state.added_fields) if self.state.configuration.cluster_version < Since.SCHEMA else []
 
-    def uncommitted_methods(self) -> list[str]:
-        return sorted({name for request in self.state.log.entries(self.state.committed + 1) for name in self._methods_in(request)})
-
     def _methods_in(self, request: Request) -> frozenset[str]:
         if self._code is None:
             return frozenset()
@@ -93,18 +83,13 @@ class EditCheck(Part):
         if isinstance(record, Request) and effect_in(record) is None and self.state.results_at(self.state.log.last):
             for name in self._methods_in(record):
                 self._replayed[name] = self.state.log.last
-                self._first_calls.setdefault(name, self.state.log.last)
             self.was_stopped_cleanly = False
-        elif isinstance(record, RolledBack):
-            self._first_calls = {name: position for name, position in self._first_calls.items() if position <= record.position}
         elif isinstance(record, StoredChunk):
             self._replayed.clear()
-            self._first_calls.clear()
         elif isinstance(record, Outcome):
             committed = self.state.committed
             if writes_in(record.digest) is not None and writes_in(record.digest) == self.state.write_digest_at(committed):
                 self._replayed = {name: position for name, position in self._replayed.items() if position > committed}
-                self._confirmed = committed
             if record.fingerprint:
                 self.stored_fingerprint, self._stored_platform = record.fingerprint, record.platform
                 self.was_stopped_cleanly = record.history is not None and not record.is_undrained
@@ -122,13 +107,3 @@ class EditCheck(Part):
             self.port.persist(self.outcome())
         if not self._has_begun:
             self._has_begun, self._first_view_after = True, self.state.log.last
-
-    def on_ended(self, member: Address) -> None:
-        if member < self.group.n and self.group.exited.get(member, 0) > self.port.now_ns:  # it still serves
-            self._leaving_until_ns[member] = self.port.now_ns + MAX_LEAVING_NS
-        else:
-            self._leaving_until_ns.pop(member, None)
-
-    def leaving_peers(self) -> set[Address]:
-        """The other replicas that are shutting down."""
-        return {member for member, until_ns in self._leaving_until_ns.items() if self.port.now_ns < until_ns}

@@ -7,7 +7,7 @@ peers serve with them, one of those has each acknowledged call, so it sets its d
 import time
 from functools import partial
 
-from stretto.core.code_starts import deployment_run_in, majority_serves, methods_before_entry, replacing_deployment
+from stretto.core.code_starts import deployment_run_in, majority_serves, replacing_deployment
 from stretto.core.config import ClusterConfig
 from stretto.core.deployment import Handover
 from stretto.core.errors import ConfigurationError, StrettoError
@@ -76,7 +76,7 @@ def refusal_of_start(host: NodeHost, node: Node, index: int) -> DataRefused | No
     reason = node.replay_objection
     if not host.wire.stopped and (objection := _objection_to_old_code(node, host.config, index)):
         host.stop(objection)
-    if not host.wire.stopped and (reason := _objection_to_new_code(node) or objection_to_edit(node, host.config, index)):
+    if not host.wire.stopped and (reason := objection_to_edit(node, host.config)):
         host.stop(reason)
     if not reason:
         return None
@@ -95,18 +95,6 @@ def _objection_to_old_code(node: DeployableReplica, config: ClusterConfig, index
         f"the cluster has deployed code {deployment.new}, but the files here are {which} ones ({fingerprint}); install the files that"
         " the other replicas run, and start again. To go back, install the previous files on all machines and run `stretto deploy`; if the"
         " cluster does not serve, stop all replicas instead, and then start them"
-    )
-
-
-def _objection_to_new_code(node: DeployableReplica) -> str:
-    """Why the code of a deployment must not start before its entry is committed here; else empty."""
-    code = user_code_of(node.state.machine)
-    if code is None or code.accepts_edit or not (methods := methods_before_entry(node)):
-        return ""
-    return (
-        f"this replica has stopped amid the deployment of code {code.fingerprint}, which would replay the previous code's calls of"
-        f" {', '.join(methods)}. The data is intact. Start a majority of the other replicas first, or start this one with the previous"
-        f" files. If those methods store the same as before, start once with STRETTO_ACCEPT_EDIT={code.fingerprint}"
     )
 
 
