@@ -10,11 +10,10 @@ import pytest
 from stretto.catalog import protocol
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.datadir import keyring_file
-from stretto.runtime.datadir.keyring_file import KEYRINGS_SEEN, recording_keyring, refuse_outdated_keyring
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.key_file import holding_keys, keys_of
-from stretto.runtime.server import replica
+from stretto.runtime.server import keyrings_seen, replica
+from stretto.runtime.server.keyrings_seen import KEYRINGS_SEEN, recording_keyring, refuse_outdated_keyring
 from stretto.security.keys import new_keyring, revoked, rotated, write_keys
 from support.waiting import wait_for
 
@@ -95,7 +94,7 @@ def test_a_rotation_does_not_make_up_for_a_lost_revocation(machine):
 
 def test_a_revocation_takes_effect_on_a_full_disk_and_is_recorded_later(machine, monkeypatch):
     with machine.running(FIRST), monkeypatch.context() as patch:
-        patch.setattr(keyring_file, "replace_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        patch.setattr(keyrings_seen, "replace_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
         assert machine.reload(REVOKED) == REVOKED
     machine.failures.record.assert_called_once()
     assert not machine.starts_with(FIRST)
