@@ -38,7 +38,7 @@ def add_implied_marks(items: list[pytest.Item]) -> None:
         if grid := cases[0].get_closest_marker("grid"):
             kept = diverse([case.callspec.params for case in cases], grid.kwargs["in_ci"])
             for index, case in enumerate(cases):
-                if index not in kept and not _is_named_by_a_mutant(case):
+                if index not in kept and not is_quick(case) and not _is_named_by_a_mutant(case):
                     _leave_to_release(case)
 
 

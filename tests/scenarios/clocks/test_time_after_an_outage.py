@@ -200,7 +200,6 @@ def test_a_follower_does_not_bring_back_a_timestamp_from_the_pause_of_its_leader
     assert cluster.time_s(1) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
 
 
-@pytest.mark.grid(in_ci=16)
 @pytest.mark.parametrize("seed", all_if_thorough(range(100), 19, 20))
 def test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set(seed):
     """The restarted replica has forgotten which origin is the latest, and meets the others one after another."""
