@@ -4,7 +4,7 @@ import pytest
 
 from stretto.services.edits.judge import Harm, Needs, summaries, unmet_needs
 from stretto.services.service import ServiceMachine
-from support.random_edits import is_miss, trials
+from support.random_edits import false_alarms, is_miss, trials
 
 SHOP = """\
 import dataclasses, decimal, enum, msgspec, stretto, uuid
@@ -269,6 +269,10 @@ def test_each_statement_of_upgrade_runs_once(judged, before, version, lines, exp
     assert expected is None or unmet_needs(findings) == {Needs.CORRECTION}
 
 
+def test_an_upgrade_of_version_1_has_not_run_yet(judged):
+    assert judged("version = 1", "version = 2", source=SHOP + upgrade(1, "first(self)")) == []
+
+
 def test_an_upgrade_without_a_version_would_never_run(judged):
     assert harms(judged("    errors =", upgrade(1, "first(self)") + "    errors =")) == {Harm.SKIPPED}
 
@@ -292,14 +296,13 @@ def test_a_copied_class_takes_its_upgrade_along(judged, line, expected):
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(120), marks=pytest.mark.thorough),
-        pytest.param(range(1_000, 3_000), marks=[pytest.mark.thorough, pytest.mark.release]),
+        pytest.param(range(50_000, 50_150), marks=pytest.mark.thorough),
+        pytest.param(range(50_000, 52_000), marks=[pytest.mark.thorough, pytest.mark.release]),
     ],
     ids=["few", "many"],
 )
 def test_no_random_edit_passes_and_does_harm(seeds):
     found = trials(seeds)
     assert [each.report for each in found if is_miss(each)] == []
-    harmless = [each.verdict for each in found if each.harm == "none"]
-    assert harmless.count("refused") < len(harmless) / 4
+    assert false_alarms(found) <= 0.1
     assert {each.harm for each in found} == {"wrong", "fails", "none"}

@@ -172,13 +172,14 @@ def _of_conversion(old: Description, new: Description) -> Iterator[Finding]:
 
 
 def _of_steps(old: Description, new: Description) -> Iterator[Finding]:
-    done, kept = (Counter(step.checksum for step in each.steps if not step.runs) for each in (old, new))
+    idle, kept = (Counter(step.checksum for step in each.steps if not step.runs) for each in (old, new))
+    done = idle if old.version > 1 else Counter()  # no `upgrade` leads to version 1
     for step in new.steps:
         is_old = kept[step.checksum] < done[step.checksum]
         may_be_edited = bool(done) and not step.is_once
         if step.runs and step.may_write and (is_old or may_be_edited):
             yield Finding(Harm.REPEATED, f"`{step.text}`")
-        elif not step.runs and kept[step.checksum] > done[step.checksum]:
+        elif not step.runs and kept[step.checksum] > idle[step.checksum]:
             yield Finding(Harm.SKIPPED, f"`{step.text}`")
 
 
