@@ -11,7 +11,8 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.errors import RequestTimeout
 from stretto.core.results import LARGE, MAX_TOGETHER
-from stretto.replication.messages import GetResult, ResultReply
+from stretto.core.state_machine import encode
+from stretto.replication.messages import GetResult, Request, ResultReply
 from stretto.replication.replica import Replica
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
@@ -283,3 +284,39 @@ def test_equal_results_are_fetched_once() -> None:
     assert len(cluster.client._fetcher.fetches) == 1  # type: ignore[attr-defined]
     cluster.stage.run(100 * MS)
     assert [cluster.end("read", handle) for handle in handles] == [bytes(5_000)] * 10
+
+
+def with_unfetched_result(name: str) -> tuple[Stage, int]:
+    """A cluster on disk that has committed a call, whose client could not fetch the result yet."""
+    stage = Stage(protocol(name), 1 if name == "unreplicated" else 3, lambda: ServiceMachine(Sizes), durable=True)
+    handle = stage.call(stage.client(), CODEC.encode("take", (5_000,)))
+    stage.run(400 * MS, lambda flight: type(flight.message) is not GetResult)
+    assert handle not in stage.results
+    return stage, handle
+
+
+@pytest.mark.parametrize("name", ["adaptive", "unreplicated"])
+@pytest.mark.parametrize("end", ["stop", "crash", "crash after a checkpoint"])
+def test_a_large_result_outlasts_a_restart_of_all_replicas(name: str, end: str) -> None:
+    stage, handle = with_unfetched_result(name)
+    for index, replica in enumerate(cast(list[Replica], stage.replicas)):
+        if end == "crash after a checkpoint":
+            replica.reader.compact_now()
+        stage.crash(index)
+        if end == "stop":
+            stage.ports[index].records = list(replica.final_records())
+        assert any(isinstance(record, Request) for record in stage.ports[index].records) == (end == "crash")
+    stage.lose()
+    for index in range(stage.config.n):
+        stage.restart(index)
+    stage.run(2_000 * MS)
+    assert stage.results[handle] == encode(b"\1" * 5_000)
+
+
+def test_no_checkpoint_has_an_old_result() -> None:
+    """It may be a copy of deleted data."""
+    stage, _ = with_unfetched_result("unreplicated")
+    replica = cast(Replica, stage.replicas[0])
+    assert b"\1" * 5_000 in encode(replica.results.records())
+    stage.run(61_000 * MS)
+    assert replica.results.records() == []
