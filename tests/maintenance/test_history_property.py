@@ -22,7 +22,7 @@ from stretto.lab.simulation.spec import SimulationSpec
 from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
 from stretto.maintenance.snapshots import DirectoryHistory
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.runtime.datadir.folding import continuation_of, end_log, extend_log
+from stretto.runtime.datadir.folding import end_log, ends_of, extend_log, is_continued
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.storage.format import HEADER_BYTES
@@ -129,9 +129,9 @@ def opened(directory):
 
 def fold(earlier, later):
     with opened(earlier) as first, opened(later) as second:
-        if (continuation := continuation_of(first, second)) is None:
+        if not is_continued(ends_of(first), ends_of(second)):
             return False
-        extend_log(first, second, continuation)
+        extend_log(first, second)
     shutil.rmtree(later)
     return True
 

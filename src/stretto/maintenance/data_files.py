@@ -1,5 +1,6 @@
 """Reads the files of a data directory for a command, while its replica may be running."""
 
+from collections import deque
 from pathlib import Path
 from typing import Any
 
@@ -7,6 +8,7 @@ from stretto.core.errors import ConfigurationError
 lazy from stretto.replication.records import EpochBegan
 lazy from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
 lazy from stretto.runtime.datadir.files import ReadOnlyDirectory
+lazy from stretto.storage.compressed import COMPRESSED, open_compressed
 lazy from stretto.storage.contents import File, read_contents
 lazy from stretto.storage.files import Corrupt, ReadableFiles
 
@@ -15,17 +17,24 @@ _WHOLE_BYTES = 8 << 20
 
 
 def read_directory(directory: Path) -> tuple[ReadableFiles, list[File]]:
-    """The current files. If a running replica removes some while they are read, they are read again."""
+    """The current files. If a running replica removes some while they are read, they are read again.
+
+    A compressed snapshot is one file. Raises Corrupt.
+    """
     files = ReadOnlyDirectory(directory, _WHOLE_BYTES)
     while True:
         names = files.names()
+        if (compressed := open_compressed(files)) is not None:
+            deque(compressed.frames, maxlen=0)  # its checksum is at its end
+            return files, [compressed]
         try:
             contents = read_contents(files)
         except Corrupt:
             if set(files.names()) == set(names):
                 raise
         else:
-            break
+            if COMPRESSED not in files.names():  # else the last segments may have been removed already
+                break
     if not contents:
         raise ConfigurationError(
             "holds no replica data; name the directory that was given to `stretto replica` with --data", file=directory

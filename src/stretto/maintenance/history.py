@@ -6,8 +6,9 @@ The records come in *snapshots*: a checkpoint, or the empty state, with the log 
 - Snapshots overlap, and one that follows an accepted edit repeats old entries with the outcomes of the new code. So the oldest snapshot
   that has a position counts.
 - A folded snapshot has the calls of several codes after one checkpoint. The later code never executed the earlier calls.
+- An entry may lack its effect: it is of an old log or a built-in service, or the size limit has stripped it. Only then does code run.
 - A state transfer, or a deleted snapshot, leaves a gap.
-- An entry has no effect if its session was dropped, and its client may send the calls again. So even a listing without results runs the
+- An entry is refused if its session was dropped, and its client may send the calls again. So even a listing without results runs the
   entries through a `ReplicatedState`, with a machine that does nothing.
 """
 
@@ -20,14 +21,17 @@ from stretto.core.cluster_version import unsupported
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
 from stretto.core.node import Message
-from stretto.core.state_machine import Copy, NullMachine, StateMachine, Undo
-from stretto.core.write_digest import outcomes_differ, results_in, writes_in
+from stretto.core.state_machine import Copy, NullMachine, StateMachine, Undo, encode
+from stretto.core.write_digest import results_in, writes_differ, writes_in
 from stretto.replication.group import cluster_id_of
-from stretto.replication.messages import CONFIGURATION, Configuration, Request, Results, StoredChunk
+from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configuration, Request, Results, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Outcome, RolledBack, effect_in, request_of
-from stretto.replication.rsm.checkpoint import Assembly, Head, without_sessions
+from stretto.replication.rsm.checkpoint import Assembly, Head, Heads, without_sessions
 from stretto.replication.rsm.config_entries import configuration_in
+from stretto.replication.rsm.effects import digest_results
+from stretto.replication.rsm.history_rules import DROPPED, conversion_of
 from stretto.replication.rsm.number_floor import PENDING
+from stretto.replication.rsm.query_results import with_queries
 from stretto.replication.rsm.state import ReplicatedState
 
 _MAX_UNCOMMITTED = 64
@@ -62,7 +66,7 @@ def origin_of(records: Iterable[Message]) -> tuple[bytes, Point]:
 
     Until its first call, a restored cluster has the backup's time. Its origin has that of the restore.
     """
-    cluster_id, heads = b"", _Heads()
+    cluster_id, heads = b"", Heads()
     for record in records:
         if isinstance(record, Known) and all(record.first):
             cluster_id = cluster_id_of(record.first)
@@ -81,22 +85,6 @@ def last_position_in(snapshot: Snapshot) -> int:
 def _restored_ns(configuration: Configuration) -> int:
     """When the cluster was last restored; 0 if the configuration does not say."""
     return max(configuration.number_floor, 0) * 1_000
-
-
-class _Heads:
-    """Decodes the head of each checkpoint, and nothing else of it."""
-
-    def __init__(self) -> None:
-        self._assembly = Assembly()
-        self._head: Head | None = None
-
-    def add(self, chunk: StoredChunk) -> Head | None:
-        """Take the next chunk. Returns the head of its checkpoint, once that has come."""
-        if not chunk.cursor:
-            self._assembly, self._head = Assembly(), None
-        if self._head is None and (segment := self._assembly.add(chunk.data, chunk.following)):
-            self._head = segment.head
-        return self._head
 
 
 class _Commit(msgspec.Struct, gc=False):
@@ -138,7 +126,7 @@ class _Log:
         self._on_reset = on_reset
 
     def __iter__(self) -> Iterator[_Commit]:
-        pending, heads, fingerprint = self.pending, _Heads(), ""
+        pending, heads, fingerprint = self.pending, Heads(), ""
         done = committed = time_ns = 0
         for record in self._own_records():
             if isinstance(record, Request):
@@ -193,8 +181,27 @@ class _NoService(NullMachine):
         pass
 
 
+def is_call(request: Request) -> bool:
+    """Whether it neither opens a session, nor changes the configuration, nor is empty, as the probes of an observer's lag are."""
+    return request.session not in (OPEN_SESSION, CONFIGURATION) and any(request.operations)
+
+
+def first_orphaned_effect(cluster_id: bytes, records: Iterable[Message]) -> int | None:
+    """The position of the first entry that was executed, although a replay with this cluster ID lacks its session.
+
+    A restore would refuse that entry, and those of all other sessions too, without a word. Raises msgspec.DecodeError.
+    """
+    state = ReplicatedState.at_first(_NoService(), Limits(), repeats=True)
+    state.set_cluster_id(cluster_id)
+    for record in records:
+        state.replay(record)
+        if effect_in(record) is not None and state.results_at(state.log.last) is None:
+            return state.log.last
+    return None
+
+
 class _Replay:
-    """The state of a snapshot. Iterating it loads the checkpoints, and the caller executes the entries of each commit."""
+    """The state of a snapshot. Iterating it loads the checkpoints. The caller appends the entries of each commit, and then calls `end`."""
 
     def __init__(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> None:
         self.log = _Log(snapshot, self._load, self._reset)
@@ -205,39 +212,82 @@ class _Replay:
 
     def __iter__(self) -> Iterator[_Commit]:
         for commit in self.log:
+            self.executes = self.lacks_results = False
             yield commit
-            if commit.requests:
-                self._fingerprints[commit.fingerprint] = None
 
     def _reset(self) -> None:
-        self._fingerprints: dict[str, None] = {}  # of the codes that have executed the entries since the checkpoint, in order
+        self._begin_with(0)
         self._versions: set[int] = set()  # of the service, from the checkpoint on
         self.state = ReplicatedState.at_first(self._new_machine(), Limits(), repeats=True)
         self.state.set_cluster_id(self._cluster_id)
         self.state.on_large_result = self._large.__setitem__
 
+    def _begin_with(self, outcome: int) -> None:
+        self.executes = False
+        """Whether code has run for an entry of this commit, rather than its effect having been applied."""
+        self.lacks_results = False
+        """Whether the history has dropped a result of this commit, so that its stored digest verifies no other."""
+        self._fingerprints: dict[str, None] = {}  # of the codes that ran the entries since the checkpoint which were executed again
+        self._results: list[Results | None] = []  # of this commit
+        self._digest = self._stored_digest = results_in(outcome)  # of the results before this commit
+
     def _load(self, chunk: StoredChunk, head: Head | None) -> None:
-        self._fingerprints, self._versions = {}, {head.configuration.version} if head else set()
+        self._versions = {head.configuration.version} if head else set()
+        if chunk.following is None:
+            self._begin_with(chunk.outcome)
         try:
             self.state.replay(chunk)
         except msgspec.DecodeError as error:
             raise StrettoError(f"this code cannot read the state at position {chunk.position} ({error}); {self.remedy()}") from None
 
-    def execute(self, request: Request) -> Results | None:
-        """Execute the next entry. Returns its whole results; None if it is refused."""
-        state = self.state
-        if request.session == CONFIGURATION and (wanted := configuration_in(request)):
-            self._versions.add(wanted.version)
-        results = state.append(request_of(request), effect_in(request))
+    def append(self, record: Request) -> Results | None:
+        """Apply the next entry's effect, or else execute it. Returns its results, large ones whole if known; None if it is refused."""
+        state, effect = self.state, effect_in(record)
+        try:
+            results = state.append(request_of(record), effect)
+        except msgspec.DecodeError as error:
+            reason = f"this code cannot hold the values that were stored at position {state.log.last + 1} ({error})"
+            raise StrettoError(f"{reason}; {self.remedy()}") from None
+        if state.is_sealed:
+            results = self._configure(record)
+        elif results is not None and effect is not None:
+            results = with_queries(effect.results, effect.queries)  # without a service, the state has ignored it
+            self._large.update(effect.large)
+            self.lacks_results |= DROPPED in results
+        elif results is not None:
+            self.executes |= is_call(record)
+        self._results.append(results)
         if self._large:
             results = results and tuple(self._large.get(result, result) for result in results)
             self._large.clear()
-        if state.is_sealed:
-            self.commit()
-            return state.results_at(state.log.last)
         if state.log.last - state.committed >= _MAX_UNCOMMITTED:
             self.commit()
         return results
+
+    def _configure(self, request: Request) -> Results | None:
+        """Commit the configuration that is the last entry. It has no effect, so a conversion runs code."""
+        state, before = self.state, conversion_of(self.state.configuration, self.state.attempted)
+        if wanted := configuration_in(request):
+            self._versions.add(wanted.version)
+        self.commit()
+        self.executes |= state.log.last > 1 and conversion_of(state.configuration, state.attempted) != before
+        if isinstance(state.machine, _NoService):
+            return (encode(state.configuration.version),)  # as if an upgrade had succeeded
+        return state.results_at(state.log.last)
+
+    def end(self, commit: _Commit) -> None:
+        """All entries of this commit have been appended."""
+        is_trusted = self.lacks_results and self.has_stored_results
+        self._stored_digest = results_in(commit.outcome)
+        self._digest = self._stored_digest if is_trusted else digest_results(self._digest, self._results)
+        self._results.clear()
+        if self.executes:
+            self._fingerprints[commit.fingerprint] = None
+
+    @property
+    def has_stored_results(self) -> bool:
+        """Whether the results up to the last `end` are those that the replica had."""
+        return self._digest == self._stored_digest
 
     def commit(self) -> None:
         position = self.state.log.last
@@ -250,40 +300,42 @@ class _Replay:
         if batch.restore_failure:
             raise StrettoError(f"this code cannot repeat the restore ({batch.restore_failure}); {self.remedy()}")
 
-    def _codes(self, commit: _Commit) -> list[str]:
-        """The known fingerprints of the code that has executed the entries from the checkpoint up to this commit."""
-        return [*filter(None, self._fingerprints | {commit.fingerprint: None})]
-
     def remedy(self, commit: _Commit | None = None) -> str:
         """The advice for code that cannot repeat the entries so far, or this commit. It names the code that could."""
         names = {"version": [*map(str, sorted(self._versions))], "fingerprint": self._codes(commit) if commit else []}
         known = [f"{kind} {', then '.join(each)}" for kind, each in names.items() if each]
         return "use the service's code, libraries and Python of that time" + (f" ({'; '.join(known)})" if known else "")
 
+    def _codes(self, commit: _Commit) -> list[str]:
+        """The known fingerprints of the code whose entries were executed again, and of this commit's. Empty if there were only effects."""
+        return [*filter(None, self._fingerprints | {commit.fingerprint: None})] if self._fingerprints or self.executes else []
+
     def is_other_code(self, commit: _Commit) -> bool:
-        """Whether other code than this is known to have executed a commit, or an earlier one since the checkpoint."""
+        """Whether one of those is not this code's."""
         code = self.state.user_code
         return code is not None and any(each != code.fingerprint for each in self._codes(commit))
 
     def check_results(self, commit: _Commit) -> None:
-        """Raise StrettoError unless the results so far are the stored ones. `commit`: the last that was executed."""
-        if results_in(self.state.outcome_at(commit.position)) != results_in(commit.outcome):
+        """Raise StrettoError if code has given other results than the stored ones. `commit`: the last that has ended."""
+        if self._fingerprints and not self.has_stored_results:
             raise self._difference("results", commit)
 
     def check_state(self, commit: _Commit) -> None:
-        """As `check_results`, and for the data too. Without both write digests, only the code of that time is trusted."""
+        """As `check_results`, and for the data too. Without both write digests, only effects and the code of that time are trusted."""
         self.check_results(commit)
         own = self.state.outcome_at(commit.position)
         if writes_in(commit.outcome) is None:
             is_doubtful = self.is_other_code(commit)
         else:
-            is_doubtful = writes_in(own) is None and (self.is_other_code(commit) or not commit.fingerprint)
-        if is_doubtful or outcomes_differ(own, commit.outcome):
+            is_doubtful = writes_in(own) is None and (self.is_other_code(commit) or bool(self._fingerprints and not commit.fingerprint))
+        if is_doubtful or writes_differ(own, commit.outcome):
             raise self._difference("data", commit)
 
     def _difference(self, what: str, commit: _Commit) -> StrettoError:
         fault = f"this code does not repeat the stored {what} of the calls up to position {commit.position}"
         remedy = self.remedy(commit)
+        if not self._fingerprints:
+            return StrettoError(f"{fault}, although it has only applied their effects; {remedy}, or try another replica")
         if len(self._codes(commit)) > 1:
             return StrettoError(
                 f"{fault}; {remedy}. This history has no state from between these edits. If none of them repeats all the calls, try another"
@@ -307,7 +359,7 @@ class Entry(msgspec.Struct, gc=False):
     time_ns: int
     request: Request
     results: Results | None
-    """None if it has had no effect, since its session was gone or it was a duplicate. Without a service, each is empty."""
+    """None if it was refused, since its session was gone or it was a duplicate. An unknown result is empty, or a reference."""
     configuration: Configuration | None
     """For a configuration entry, the one that it replaces."""
     caller: str = ""
@@ -331,7 +383,8 @@ class Gap(NamedTuple):
 class Listing:
     """Finds each committed entry from `since` until before `until` once, and the gaps between them.
 
-    With `new_machine`, it executes the entries. It raises StrettoError before it gives a result that the replica did not have.
+    Results come from the effects. With `new_machine`, it loads the state for entries without one, and executes them. It raises
+    StrettoError before it gives a result that the replica did not have.
 
     - `end`: the last committed entry that was seen, which may precede `since`;
     - `is_complete`: whether `until` was reached;
@@ -353,7 +406,7 @@ class Listing:
         for commit in log:  # executing is slow, so first look whether any entry is wanted
             is_undated = self._backup_ns is not None and self._since.position <= 1
             if commit.requests and commit.position > self.end.position and (is_undated or self._since.is_reached(*commit.end)):
-                log = yield from self._replay(snapshot)
+                log = yield from self._replay(snapshot, _NoService)
                 break
             yield from self._pass(commit)
             if self.is_complete:
@@ -369,31 +422,22 @@ class Listing:
             yield Gap(self.end, end)
         self.end, self.is_complete = end, self._until.is_reached(end.position + 1, end.time_ns)
 
-    def _replay(self, snapshot: Snapshot) -> Generator[Entry | Restore | Gap, None, _Log]:
-        replay, since, until = _Replay(snapshot, self._new_machine or _NoService), self._since, self._until
+    def _replay(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> Generator[Entry | Restore | Gap, None, _Log]:
+        replay = _Replay(snapshot, new_machine)
         for commit in replay:
             if not commit.requests:
                 yield from self._pass(commit)
-            state, listed = replay.state, list[Entry | Restore]()
-            for position, request in enumerate(commit.requests, commit.position - len(commit.requests) + 1):
-                replaced = state.configuration if request.session == CONFIGURATION else None
-                results = replay.execute(request)
-                time_ns = state.time_ns
-                if replaced is not None and replaced.number_floor == PENDING:  # the entry may still have the backup's time
-                    time_ns = max(time_ns, _restored_ns(state.configuration))
-                if position <= self.end.position:
-                    continue
-                if self._backup_ns is not None and state.configuration.number_floor != PENDING:
-                    if since.is_reached(1, time_ns) and not until.is_reached(1, time_ns):
-                        listed.append(Restore(time_ns, self._backup_ns))
-                    self._backup_ns = None
-                if since.is_reached(position, time_ns):
-                    record = state.sessions.record_for(request)
-                    listed.append(Entry(position, time_ns, request, results, replaced, record.opening.caller if record else ""))
-            if listed and self._new_machine is not None:
-                replay.check_results(commit)
+            backup_ns = self._backup_ns
+            listed = [*self._append(replay, commit)]
+            replay.end(commit)
+            if new_machine is not _NoService:
+                if listed:
+                    replay.check_results(commit)
+            elif self._new_machine is not None and any(_needs_code(each, replay) for each in listed):
+                self._backup_ns = backup_ns
+                return (yield from self._replay(snapshot, self._new_machine))
             for entry in listed:
-                if isinstance(entry, Entry) and until.is_reached(entry.position, entry.time_ns):
+                if isinstance(entry, Entry) and self._until.is_reached(entry.position, entry.time_ns):
                     self.is_complete = True
                     break
                 yield entry
@@ -402,6 +446,35 @@ class Listing:
             if commit.position > self.end.position:
                 self.end = commit.end
         return replay.log
+
+    def _append(self, replay: _Replay, commit: _Commit) -> Iterator[Entry | Restore]:
+        """Append the entries of a commit, and yield those from `since` on that are new."""
+        state, since = replay.state, self._since
+        for position, request in enumerate(commit.requests, commit.position - len(commit.requests) + 1):
+            replaced = state.configuration if request.session == CONFIGURATION else None
+            results = replay.append(request)
+            time_ns = state.time_ns
+            if replaced is not None and replaced.number_floor == PENDING:  # the entry may still have the backup's time
+                time_ns = max(time_ns, _restored_ns(state.configuration))
+            if position <= self.end.position:
+                continue
+            if self._backup_ns is not None and state.configuration.number_floor != PENDING:
+                if since.is_reached(1, time_ns) and not self._until.is_reached(1, time_ns):
+                    yield Restore(time_ns, self._backup_ns)
+                self._backup_ns = None
+            if since.is_reached(position, time_ns):
+                record = state.sessions.record_for(request)
+                yield Entry(position, time_ns, request, results, replaced, record.opening.caller if record else "")
+
+
+def _needs_code(found: Entry | Restore, replay: _Replay) -> bool:
+    """Whether only code can give the results of an entry: a call without an effect, or an upgrade that may have failed."""
+    if not isinstance(found, Entry) or found.results is None:
+        return False
+    if found.configuration is None:
+        return is_call(found.request) and effect_in(found.request) is None
+    wanted = configuration_in(found.request)
+    return wanted is not None and found.position > 1 and wanted.version > found.configuration.version and not replay.has_stored_results
 
 
 # Rewinding
@@ -429,6 +502,8 @@ def first_position_at(snapshot: Snapshot, point: Point) -> int | None:
 class Rewind:
     """The state before the entry at `position`, which must come from `first_position_at`.
 
+    Effects need no code. The following rules are for entries without one, which are executed again.
+
     Only the outcomes next to that state count. Earlier ones may be of the code before an accepted edit, and both digests are cumulative.
 
     A state within a commit has no outcome of its own. An edit could change a value there that the same commit overwrites, so only the
@@ -446,26 +521,28 @@ class Rewind:
             count = self._position - 1 - (commit.position - len(commit.requests))  # of its entries before the position
             if 0 <= count < len(commit.requests):
                 break
-            self._execute(commit.requests)
-            previous = commit
+            self._append(commit.requests)
+            replay.end(previous := commit)
             on_commit(commit.position)
         if previous is not None:
             replay.check_state(previous)
-        if count and (code := replay.state.user_code) and (code.fingerprint != commit.fingerprint or commit.is_repeated):
+        self._append(commit.requests[:count])
+        is_unverified = replay.executes
+        if is_unverified and (code := replay.state.user_code) and (code.fingerprint != commit.fingerprint or commit.is_repeated):
             raise StrettoError(
                 f"this code is not known to be that of position {self._position}, and the state there has no checksum to verify it;"
                 f" {replay.remedy(commit)}, or go back to the last state that has one, with --before {self._position - count}"
             )
-        self._execute(commit.requests[:count])
         replay.commit()
         replay.state.request_checkpoint(self._position - 1)
         assembly = Assembly()
         for chunk in replay.state.pieces():
             yield without_sessions(chunk, assembly)
-        if count:
-            self._execute(commit.requests[count:])
+        if is_unverified:
+            self._append(commit.requests[count:])
+            replay.end(commit)
             replay.check_state(commit)
 
-    def _execute(self, requests: Iterable[Request]) -> None:
+    def _append(self, requests: Iterable[Request]) -> None:
         for request in requests:
-            self._replay.execute(request)
+            self._replay.append(request)

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
-lazy from collections.abc import Callable, Sequence
+lazy from collections.abc import Callable, Iterator, Sequence
 lazy from contextlib import suppress
 
 lazy from msgspec.structs import replace
@@ -20,6 +20,7 @@ lazy from stretto.core.config import ClusterConfig, Epoch, Member
 lazy from stretto.core.config_http import host_and_port
 lazy from stretto.core.membership import HostPort
 lazy from stretto.core.node import Message
+lazy from stretto.maintenance.history import first_orphaned_effect
 lazy from stretto.maintenance.old_data import current_records, previous_digests
 lazy from stretto.maintenance.snapshots import check_owner
 lazy from stretto.maintenance.survivors import Survivor, best, log_of
@@ -27,7 +28,7 @@ lazy from stretto.replication.group import cluster_id_of
 lazy from stretto.replication.legacy_observer import with_cluster_id
 lazy from stretto.replication.legacy_records import is_converted
 lazy from stretto.replication.messages import Request, StoredChunk
-lazy from stretto.replication.records import Committed, EpochBegan, Known, RolledBack, is_outvoted
+lazy from stretto.replication.records import Committed, EpochBegan, Executed, Known, RolledBack, effect_in, is_outvoted
 lazy from stretto.replication.recovery.stale_disk import MERELY_OLD
 lazy from stretto.runtime.admin.member_status import decode_status
 lazy from stretto.runtime.admin.metrics import ask, fetch_status, require_admin, status_or_silent
@@ -71,10 +72,15 @@ def rescue_best(
     `rescue` also gets the cluster IDs of the sources before.
     """
     if len(sources) == 1:
-        return rescue(sources[0], file, ())
+        rescued = rescue(sources[0], file, ())
+        try:
+            _check_content(sources[0], file)
+        except BaseException:
+            file.unlink()
+            raise
+        return rescued
     if file.exists() or not file.parent.is_dir():
         raise ConfigurationError("cannot be the backup; the last argument must name a new file in a directory that exists", file=file)
-    types = Request | RolledBack | Committed | StoredChunk
     copies = []
     logs: list[tuple[bytes, Survivor]] = []
     with TemporaryDirectory(dir=file.parent, prefix=".rescue-") as folder:
@@ -84,13 +90,28 @@ def rescue_best(
             reporter.note(f"{source}: cluster ID {cluster_id.hex()[:8]}, position {rescued.position:,}; {rescued.entered}")
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
             copies.append((source, copy, rescued))
-            logs.append((cluster_id, Survivor(view, rescued.committed, rescued.matched, log_of(cluster_id, read_records(copy, types)))))
+            logs.append((cluster_id, Survivor(view, rescued.committed, rescued.matched, log_of(cluster_id, _records_in(copy)))))
         found = dict(zip(_comparable(config, logs), copies, strict=True))
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
-        write(file, read_header(copy), read_records(copy, types))
+        _check_content(source, copy)
+        write(file, read_header(copy), _records_in(copy))
     reporter.note(f"the backup has the log of {source}")
     return rescued
+
+
+def _records_in(copy: Path) -> Iterator[Message]:
+    return read_records(copy, Executed | RolledBack | Committed | StoredChunk)
+
+
+def _check_content(source: Path, copy: Path) -> None:
+    """Raise ConfigurationError if a restore of this copy would give an empty state, or leave out calls that were executed."""
+    header = read_header(copy)
+    advice = "no backup was written. Name the other survivors, or restore a backup"
+    if not header.position:
+        raise ConfigurationError(f"has neither a state nor a log; {advice}", file=source)
+    if any(map(effect_in, _records_in(copy))) and (position := first_orphaned_effect(bytes.fromhex(header.life), _records_in(copy))):
+        raise ConfigurationError(f"has a log that does not fit its cluster ID, from position {position} on; {advice}", file=source)
 
 
 def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:

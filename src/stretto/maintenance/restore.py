@@ -17,9 +17,10 @@ from stretto.core.node import Message
 from stretto.core.protocol import Backup
 from stretto.core.state_machine import name_in
 from stretto.core.user_code import LossyEdit
+from stretto.maintenance.history import is_call
 from stretto.moved import names_of
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Request, StoredChunk
-from stretto.replication.records import RolledBack
+from stretto.replication.records import RolledBack, effect_in
 from stretto.replication.rsm.checkpoint import Assembly
 from stretto.replication.rsm.config_entries import configuration_in
 from stretto.replication.rsm.layout_check import refusing_losses
@@ -106,11 +107,11 @@ def _last_layout(records: Iterable[Message]) -> bytes:
 
 
 def count_calls(records: Iterable[Message]) -> int:
-    """The number of calls in the log that follows the last checkpoint."""
+    """The number of calls after the last checkpoint that a restore must execute, since they have no effect."""
     start, calls_by_entry = 0, list[int]()
     for record in records:
         if isinstance(record, Request):
-            calls_by_entry.append(0 if record.session in (CONFIGURATION, OPEN_SESSION) else len(record.operations))
+            calls_by_entry.append(len(_to_execute(record)))
         elif isinstance(record, RolledBack):
             del calls_by_entry[record.position - start :]
         elif isinstance(record, StoredChunk) and record.following is None:
@@ -118,15 +119,19 @@ def count_calls(records: Iterable[Message]) -> int:
     return sum(calls_by_entry)
 
 
+def _to_execute(record: Message) -> tuple[bytes, ...]:
+    return record.operations if isinstance(record, Request) and is_call(record) and effect_in(record) is None else ()
+
+
 def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:
-    """The methods whose logged calls this code cannot decode. That is not an error: they may have failed originally too."""
+    """The methods of those calls that this code cannot decode. That is not an error: they may have failed originally too."""
     if not issubclass(found := service_class(service), Service):
         return []
     codec, lacking = ServiceCodec(found), set[str]()
     for record in records:
         if isinstance(record, StoredChunk) and record.following is None:  # it replaces what the calls before it have done
             lacking.clear()
-        for operation in record.operations if isinstance(record, Request) and record.session != OPEN_SESSION else ():
+        for operation in _to_execute(record):
             try:
                 codec.call(operation)
             except msgspec.DecodeError:

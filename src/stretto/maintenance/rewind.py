@@ -13,6 +13,7 @@ from stretto.maintenance.copying import header_for
 from stretto.maintenance.history import Rewind, first_position_at
 from stretto.maintenance.reporter import Progress, Reporter
 from stretto.maintenance.snapshots import DirectoryHistory, Snapshot
+from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.storage.backup import BackupWriter
 
 _REDRAW_S = 0.2
@@ -38,13 +39,23 @@ def write_state_before(config: ClusterConfig, directory: Path, before: int | dat
 
 
 def _find(history: DirectoryHistory, directory: Path, before: int | datetime) -> tuple[Snapshot, int]:
+    """The oldest snapshot with the call, unless that would have to repeat a conversion whose checkpoint a later one has."""
     point = history.point_of(before)
+    found: tuple[Snapshot, int] | None = None
     for snapshot in history.snapshots(point, only_earlier=True):
-        if (position := first_position_at(snapshot, point)) is not None:
-            return snapshot, position
+        position = first_position_at(snapshot, point)
+        if position is not None and (found is None or (position == found[1] and _conversion(snapshot) != _conversion(found[0]))):
+            found = snapshot, position
+    if found is not None:
+        return found
     wanted = f"at position {before}" if isinstance(before, int) else f"at or after {before.isoformat()}"
     advice = "`stretto log calls` shows what it has, and another replica may have more"
     raise ConfigurationError(f"has no committed call {wanted}, or lacks the state before it; {advice}", file=directory)
+
+
+def _conversion(snapshot: Snapshot) -> tuple[int, ...] | None:
+    first = HISTORY_RULES.format_of(snapshot)
+    return None if first is None else first.conversion
 
 
 def _throttled(progress: Progress) -> Progress:

@@ -17,20 +17,21 @@ from stretto.maintenance.data_files import read_directory
 from stretto.maintenance.history import Point, last_position_in, origin_of
 from stretto.maintenance.old_data import codec_for, previous_digests
 from stretto.maintenance.reporter import Reporter
-from stretto.replication.records import Outcome, Verdict
+from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.runtime.datadir.disk import check_trust
 from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
 from stretto.runtime.datadir.files import ReadOnlyDirectory, is_in_use
 from stretto.runtime.datadir.history import HISTORY, STAGING, number_of, observed_cluster_id, read_callers, snapshots_in
-from stretto.storage.contents import FIRST_GENERATION, checkpoint_name, generation_of, is_data_file, segment_name
+from stretto.storage.compressed import COMPRESSED, open_compressed
+from stretto.storage.contents import generation_of, is_data_file, read_beginning, segment_name
 from stretto.storage.files import Corrupt
-from stretto.storage.format import CHECKPOINT, BadHeader, Codec, OtherVersion, decode_header, file_seed, frames_of
+from stretto.storage.format import CHECKPOINT, BadHeader, Codec, OtherVersion
 from stretto.storage.store import each_record
 
 _MOVE_TIMEOUT_S, _PAUSE_S = 2.0, 0.02
 """For how long, and at which interval, a reader waits for a replica that is moving files into its history."""
-_OUTVOTED = msgspec.msgpack.encode(Verdict(0, is_outvoted=True))[-4:]
-"""The fields after the digest, with which each such record ends."""
+_OUTVOTED = msgspec.msgpack.encode((None, "", "", True))[1:]
+"""The fields from `history` to `is_outvoted`, of a `Verdict` that a majority has other data."""
 _LIKE_A_DATE = re.compile(r"20\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(\d\d){0,3}|(1[5-9]|2[0-4])\d{8}(\d{3}){0,3}")
 """A date in digits, perhaps with a time; or a Unix time from 2017 to 2049, in seconds or a smaller unit."""
 
@@ -63,7 +64,10 @@ def _may_have_verdict(path: Path) -> bool:
     """Search the bytes of a snapshot, which is far faster than decoding its records."""
     try:
         files = ReadOnlyDirectory(path)
-        return any(files.view(name).find(_OUTVOTED, 0) >= 0 for name in filter(is_data_file, files.names()))
+        if (compressed := open_compressed(files)) is not None:
+            return compressed.summary.is_outvoted
+        is_found = any(files.view(name).find(_OUTVOTED, 0) >= 0 for name in filter(is_data_file, files.names()))
+        return is_found or COMPRESSED in files.names()  # it was compressed meanwhile
     except OSError, StrettoError:
         return True
 
@@ -77,10 +81,9 @@ def _origin(path: Path) -> _Origin | None:
     """Where a snapshot begins, without reading all of it as `Snapshot` does. None if that fails."""
     try:
         files = ReadOnlyDirectory(path)
-        generation = max((generation_of(name, CHECKPOINT) or 0 for name in files.names()), default=0)
-        data = files.view(checkpoint_name(generation) if generation else segment_name(FIRST_GENERATION))
-        codec = Codec(protocol_of_data(decode_header(data).identity.protocol).record_types)
-        cluster_id, point = origin_of(record for frame in frames_of(data, file_seed(data)) for record in codec.records(frame))
+        header, frames = (compressed.header, compressed.frames) if (compressed := open_compressed(files)) else read_beginning(files)
+        codec = Codec(protocol_of_data(header.identity.protocol).record_types)
+        cluster_id, point = origin_of(record for frame in frames for record in codec.records(frame))
         return _Origin(_stored_cluster_id(path) or cluster_id, point)
     except OSError, StrettoError, BadHeader, OtherVersion, msgspec.MsgspecError:
         return None
@@ -140,7 +143,7 @@ class DirectoryHistory:
             return mark.reason
         later = [each for each in snapshots_in(data) if path != data and each.name > path.name]
         suspects = chain([snapshot], map(self._opened, filter(_may_have_verdict, (*later, data))))
-        is_outvoted = any(type(record) is Outcome and record.is_outvoted for each in suspects for record in each or ())
+        is_outvoted = any(HISTORY_RULES.is_outvoted(record) for each in suspects for record in each or ())
         return "a majority had other data" if is_outvoted else ""
 
     def snapshots(self, since: Point, *, only_earlier: bool = False) -> Iterator[Snapshot]:

@@ -13,23 +13,13 @@ Directories are open descriptors, and all functions raise OSError.
 import os
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
 
 from stretto.runtime.system.permissions import open_private
-from stretto.storage.contents import checkpoint_name, generation_of, segment_name
+from stretto.storage.compressed import COMPRESSED, Ends
+from stretto.storage.contents import FIRST_GENERATION, checkpoint_name, generation_of, is_data_file, segment_name
 from stretto.storage.format import CHECKPOINT, FRAME_BYTES, HEADER_BYTES, SEGMENT, BadHeader, OtherVersion, decode_header
 
 _UNFINISHED = "segment.unfinished"
-
-
-class Continuation(NamedTuple):
-    """The segments of a snapshot that continue the log of the one before it."""
-
-    names: list[str]
-    log_bytes: int
-    """Their size."""
-    state_bytes: int
-    """The size of the checkpoint that they make unnecessary."""
 
 
 def end_log(snapshot: int, data: int) -> None:
@@ -45,28 +35,41 @@ def end_log(snapshot: int, data: int) -> None:
     os.rename(_UNFINISHED, segment_name(last + 1), src_dir_fd=snapshot, dst_dir_fd=snapshot)
 
 
-def continuation_of(earlier: int, later: int) -> Continuation | None:
-    """The later snapshot's segments; None unless its checkpoint only repeats the earlier snapshot."""
-    first, last = max(_generations(later, CHECKPOINT), default=0), max(_generations(earlier, SEGMENT), default=0)
-    if not first or not last:
-        return None
-    if first == last:  # no start lies between them
-        is_unbroken = read_start(earlier, segment_name(last), HEADER_BYTES + 1) == read_start(later, segment_name(first), HEADER_BYTES)
-    else:
-        is_unbroken = first == last + 1 and _header_after(earlier, last, later) is not None
-    state_bytes = _size(later, checkpoint_name(first))
-    if not is_unbroken or state_bytes <= HEADER_BYTES + FRAME_BYTES:  # an empty checkpoint discards the records before it
-        return None
-    names = [segment_name(generation) for generation in _generations(later, SEGMENT) if generation >= first]
-    return Continuation(names, sum(_size(later, name) for name in names), state_bytes)
+def ends_of(snapshot: int) -> Ends:
+    """Those of a snapshot that is not compressed."""
+    checkpoint, last = (max(_generations(snapshot, kind), default=0) for kind in (CHECKPOINT, SEGMENT))
+    first_header, last_header = (read_start(snapshot, segment_name(each), HEADER_BYTES) for each in (checkpoint or FIRST_GENERATION, last))
+    return Ends(checkpoint and _size(snapshot, checkpoint_name(checkpoint)), first_header, last_header, _size(snapshot, segment_name(last)))
 
 
-def extend_log(earlier: int, later: int, continuation: Continuation) -> None:
-    """Link the segments into the earlier snapshot, durably. Both snapshots are readable after each step."""
-    for name in continuation.names:
+def is_continued(earlier: Ends, later: Ends) -> bool:
+    """Whether the later snapshot's checkpoint only repeats the earlier snapshot."""
+    try:
+        last, first = decode_header(earlier.last_header), decode_header(later.first_header)
+    except BadHeader, OtherVersion:
+        return False
+    if later.checkpoint_bytes <= HEADER_BYTES + FRAME_BYTES:  # an empty checkpoint discards the records before it
+        return False
+    if first.generation == last.generation:  # no start lies between them
+        return first == last and earlier.last_bytes == HEADER_BYTES
+    return first.generation == last.generation + 1 and first.former_end <= earlier.last_bytes
+
+
+def extend_log(earlier: int, later: int) -> None:
+    """Link the later snapshot's segments into the earlier one, durably. Neither is compressed. Both are readable after each step."""
+    first = max(_generations(later, CHECKPOINT))
+    for name in [segment_name(generation) for generation in _generations(later, SEGMENT) if generation >= first]:
         os.link(name, _UNFINISHED, src_dir_fd=later, dst_dir_fd=earlier)
         os.rename(_UNFINISHED, name, src_dir_fd=earlier, dst_dir_fd=earlier)  # the first may replace the stand-in
         os.fsync(earlier)
+
+
+def remove_superseded(snapshot: int) -> None:
+    """Remove the checkpoints and segments that the compressed file or a newer checkpoint has replaced."""
+    names, newest = os.listdir(snapshot), max(_generations(snapshot, CHECKPOINT), default=0)
+    for name in filter(is_data_file, names):
+        if COMPRESSED in names or (generation_of(name, CHECKPOINT) or generation_of(name, SEGMENT) or 0) < newest:
+            os.unlink(name, dir_fd=snapshot)
 
 
 def read_start(directory: int, name: str, size: int = -1) -> bytes:
