@@ -21,8 +21,12 @@ from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
 from stretto.maintenance.snapshots import DirectoryHistory
+from stretto.replication.records import request_of
+from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.replication.rsm.state import ReplicatedState
-from stretto.runtime.datadir.folding import end_log, ends_of, extend_log, is_continued
+from stretto.runtime.datadir.folding import end_log, ends_of, extend_log, is_continued, remove_superseded
+from stretto.runtime.datadir.history import UNFINISHED
+from stretto.runtime.datadir.rewriting import Rewriter
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.storage.format import HEADER_BYTES
@@ -33,6 +37,7 @@ FAULTS = {
     "crashes": ("loss", "reordering", "partition", "restart", "kill", "terminate", "power_cut"),
     "members": ("reordering", "kill", "member", "restore"),
 }
+FORMS = ["compressed", "stripped", "compressed and stripped", "as written"]
 
 
 class Ledger(Service):
@@ -62,8 +67,8 @@ class Witness:
         self._cluster_ids = {}
         append, commit, wipe = ReplicatedState.append, ReplicatedState.commit_up_to, Disk.wipe
 
-        def appending(state, request):
-            results = append(state, request)
+        def appending(state, request, effect=None):
+            results = append(state, request, effect)
             self._states[state.log.last_hash] = state.machine.snapshot()
             return results
 
@@ -127,13 +132,54 @@ def opened(directory):
         os.close(descriptor)
 
 
-def fold(earlier, later):
-    with opened(earlier) as first, opened(later) as second:
-        if not is_continued(ends_of(first), ends_of(second)):
-            return False
-        extend_log(first, second)
-    shutil.rmtree(later)
-    return True
+class Shrinker:
+    """Does to the snapshots of a directory what a replica might. `form` says how it rewrites them."""
+
+    def __init__(self, descriptor, name, form):
+        self._rewriter = Rewriter(descriptor, UNFINISHED, protocol(name).record_types, HISTORY_RULES)
+        self._form = form
+        self._ends = {}  # of the compressed ones
+
+    def compress(self, snapshot):
+        if "compressed" in self._form:
+            with opened(snapshot) as files:
+                self._ends[snapshot] = self._rewriter.compress(str(snapshot), ends_of(files), keeps_effects=True).ends
+                remove_superseded(files)
+
+    def fold(self, earlier, later):
+        with opened(earlier) as first, opened(later) as second:
+            if not is_continued(self._ends.get(earlier) or ends_of(first), self._ends.get(later) or ends_of(second)):
+                return False
+            if self._ends:
+                self._ends[earlier] = self._rewriter.fold(str(earlier), str(later), 1 << 30).ends
+            else:
+                extend_log(first, second)
+        shutil.rmtree(later)
+        return True
+
+    def strip(self, snapshot):
+        if "stripped" in self._form:
+            if self._ends:
+                self._rewriter.compress(str(snapshot), self._ends[snapshot], keeps_effects=False)
+            else:
+                self._rewriter.strip(str(snapshot))
+            with opened(snapshot) as files:
+                remove_superseded(files)
+
+
+def shrink(directory, name, form, random, seen):
+    with opened(directory) as descriptor:
+        shrinker, earlier = Shrinker(descriptor, name, form), None
+        for snapshot in sorted(directory.glob("history/*")):
+            shrinker.compress(snapshot)
+            if random.random() < 0.1:
+                shutil.rmtree(snapshot)
+            elif earlier and random.random() < 0.6 and shrinker.fold(earlier, snapshot):
+                seen["folds"] += 1
+            else:
+                earlier = snapshot
+        for snapshot in sorted(directory.glob("history/*"))[:-1]:
+            shrinker.strip(snapshot)
 
 
 def simulate(name, faults, seed, root):
@@ -192,7 +238,7 @@ def check_directory(directory, committed, acknowledged, random, seen):
     calls = Counter()
     for entry in entries:
         request, results, _ = committed[entry.position]
-        assert entry.request == request
+        assert request_of(entry.request) == request
         if entry.configuration is None:
             assert entry.results == results
             for call, result in zip(request.operations, results or (), strict=False):
@@ -224,15 +270,8 @@ def check_directory(directory, committed, acknowledged, random, seen):
 def check_run(name, kind, seed, root, seen):
     witness, acknowledged = simulate(name, FAULTS[kind], seed, root)
     random, accounted = Random(seed), set()
-    for directory, cluster_id in witness.directories.items():
-        earlier = None
-        for snapshot in sorted(directory.glob("history/*")):
-            if random.random() < 0.1:
-                shutil.rmtree(snapshot)
-            elif earlier and random.random() < 0.6 and fold(earlier, snapshot):
-                seen["folds"] += 1
-            else:
-                earlier = snapshot
+    for number, (directory, cluster_id) in enumerate(witness.directories.items()):
+        shrink(directory, name, FORMS[(seed + number) % len(FORMS)], random, seen)
         accounted |= check_directory(directory, witness.committed[cluster_id], acknowledged, random, seen)
     assert acknowledged.keys() <= accounted
 
