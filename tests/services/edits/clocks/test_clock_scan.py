@@ -251,6 +251,7 @@ def test_spans_metrics_and_unread_variables_are_ignored(sources, body):
         "for row in self.rows:\n    tracer.merge(row, {'at': time.time()})",
         "row = Row()\ntracer.load({'at': time.time()}, instance=row)\nself.rows.append(row)",
         "row = tracer.validate(self.rows[0])\nrow.at = time.time()",
+        "row = TOTALS.setdefault('last', self.rows[0])\nrow.at = time.time()",
         "self.journal.note()",
         "self.rows.append(Stamped())",
         "heapq.heappush(self.rows[0].heap, time.time())",

@@ -87,6 +87,9 @@ def scan(sources, body, helper=""):
         ("if key not in CACHE:\n    CACHE[key] = key * key\nself.cell.value = len(CACHE)", "CACHE"),
         ("is_new = False\nif key not in SEEN:\n    SEEN.add(key)\n    is_new = True\nself.cell.value = is_new", "SEEN"),
         ("if key not in SEEN:\n    SEEN.add(key)\n    self.cell.value += 1", "SEEN"),
+        ("counts = CACHE.setdefault(key, [0])\ncounts[0] += 1\nself.cell.value = counts[0]", "CACHE"),
+        ("counts = GROUPS.setdefault('a', [])\ncounts.append(key)", "GROUPS"),
+        ("SEEN.add(key)\nif len(SEEN) > 1:\n    try:\n        pass\n    finally:\n        self.cell.value = 1", "SEEN"),
         ("App.count += 1", "App.count"),
         ("type(self).count += 1", "type(self).count"),
         ("self.till.cents += 1", "self.till.cents"),
@@ -124,6 +127,7 @@ def test_a_variable_that_calls_change_and_read_is_named(sources, body, named):
         "global last, number\nif not number:\n    last = dict(a=1)\n    number = 1\nself.cell.value = last['a']",
         "if key not in CACHE:\n    CACHE[key] = key * key\nself.cell.value = CACHE[key]",
         "RECENT.append(key)\nGAUGES['run'].set(len(RECENT))",
+        "timing = CACHE.setdefault(key, [0, 0])\ntiming[0] += 1",
         "GROUPS['a'] = []  # not stored",
     ],
 )
@@ -179,10 +183,34 @@ def test_metrics_copies_constants_and_stored_records_are_no_state(sources, body)
             sample()
             return n
         """,
+        """
+        class Rates:
+            shared, percent = None, 20
+            @classmethod
+            def get(cls):
+                if cls.shared is None:
+                    cls.shared = cls()
+                return cls.shared
+        compute = lambda n: n * Rates.get().percent
+        """,
     ],
 )
 def test_a_helper_may_keep_a_pure_result_or_a_metric(sources, helper):
     assert scan(sources, "self.cell.value = compute(key)", helper) == []
+
+
+@pytest.mark.parametrize(
+    "flush",
+    [
+        "STATSD.sendto(str(RECENT).encode(), ('localhost', 8125))",
+        "try:\n    STATSD.sendall(str(RECENT).encode())\nexcept OSError:\n    logging.exception('lost')",
+        "with open('metrics', 'a') as file:\n    file.write(str(RECENT))",
+        "pathlib.Path('metrics').write_text(str(RECENT))",
+    ],
+)
+def test_a_buffer_of_metrics_may_go_to_a_socket_or_a_file(sources, flush):
+    body = f"RECENT.append(key)\nif len(RECENT) >= 100:\n{indent(flush, '    ')}\n    RECENT.clear()"
+    assert scan(sources, body, "import pathlib\nSTATSD = None") == []
 
 
 @pytest.mark.parametrize(

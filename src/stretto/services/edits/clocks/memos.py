@@ -36,7 +36,7 @@ def fills_in(function: ast.AST, variables: Variables) -> Iterator[Fill]:
                 continue
         inside = [part for statement in body for part in ast.walk(statement)]
         changes = [*filter(None, map(variables.changed_by, inside))]
-        outer = {name for name in _bound(set(ast.walk(function)).difference(inside)) if variables.is_local(name)} - {"self"}
+        outer = {name for name in _bound(set(ast.walk(function)).difference(inside)) if variables.is_local(name)} - {"self", "cls"}
         is_isolated = outer.isdisjoint(_bound(inside) | _loaded(inside) - keys) and not _may_use_state(inside, variables)
         has_exit = any(isinstance(part, ast.Return | ast.Raise | ast.Break | ast.Continue) for part in inside)
         if is_isolated and not has_exit and any(change.variable in variables.read_by(tested) for change in changes):
