@@ -12,6 +12,7 @@ import pytest
 
 import stretto
 from stretto.testing import EmbeddedCluster
+from support.configurations import with_keys
 from support.forks import BESIDE_THREADS
 from support.hosting import local_config, patient
 from support.waiting import wait_for
@@ -34,6 +35,13 @@ async def main():
             print(*(name for name in set(sys.modules) - before if name.startswith("stretto")))
 
 asyncio.run(main())
+"""
+
+CONNECTS = """
+import sys, stretto
+
+with stretto.connect(sys.argv[1]):
+    print({"cryptography.exceptions", "cryptography.hazmat.primitives.ciphers.aead"} <= sys.modules.keys())
 """
 
 
@@ -94,3 +102,10 @@ def test_a_first_watch_imports_no_module(processes, tmp_path):
     processes(config := patient(local_config(1, protocol="adaptive", service="stretto.batteries:Counters")))
     (file := tmp_path / "client.toml").write_text(config.to_toml())
     assert subprocess.check_output([sys.executable, "-c", FIRST_WATCHES, file], text=True, timeout=120).split() == []
+
+
+@pytest.mark.processes
+def test_a_client_with_keys_loads_its_cipher_when_it_connects(tmp_path):
+    """Its threads need the library only for a stale read, or to ask for the members. The program may fork at that moment."""
+    (file := tmp_path / "client.toml").write_text(with_keys(local_config(1, security="auto"), tmp_path).to_toml())
+    assert subprocess.check_output([sys.executable, "-c", CONNECTS, file], text=True, timeout=120).strip() == "True"
