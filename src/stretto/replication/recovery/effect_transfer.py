@@ -58,6 +58,8 @@ class OfferedEffects:
                 self.held[summary] = effects[position - base - 1]
             elif self._missing or not (summary in self.held or (is_logged is not None and is_logged(position, summary))):
                 self._missing.append((position, summary))
+        while self._missing and not entries[self._missing[-1][0] - base - 1].operations:  # as a view's mark, which has no effect
+            self._missing.pop()
 
     @property
     def request(self) -> FetchEffects | None:
