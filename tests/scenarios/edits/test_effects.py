@@ -23,6 +23,7 @@ from stretto.replication.recovery.effect_transfer import OfferedEffects
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
+from stretto.testing.stage import StagePort
 from support.old_logs import crash_as_release_0_9
 
 MS = 1_000_000
@@ -192,6 +193,20 @@ def test_an_accepted_loss_needs_no_second_consent(sources, monkeypatch):
     cluster.cut_power()
     cluster.start(0, 1, 2, source=renamed)
     assert cluster.fees(0) == [1] * 3
+
+
+@pytest.mark.parametrize("slow", [[0], [1, 2]], ids=["leader", "followers"])
+def test_calls_wait_until_a_majority_has_stored_the_checkpoint_of_an_upgrade(sources, monkeypatch, slow):
+    cluster = Cluster(sources)
+    cluster.cut_power()
+    monkeypatch.setattr(StagePort, "is_compacted", lambda port, written: port.address not in slow)
+    cluster.start(0, 1, 2, source=SHOP + "    version = 2\n    def upgrade(self, old): self.total.value = 7\n")
+    call = cluster.send_payment(1)
+    cluster.run(SETTLED_NS)
+    assert (cluster.replicas[0].state.configuration.version, call in cluster.results) == (2, False)
+    monkeypatch.setattr(StagePort, "is_compacted", lambda port, written: True)
+    cluster.run(2 * SETTLED_NS)
+    assert cluster.fees(1) == [20] * 3
 
 
 # Recovery
