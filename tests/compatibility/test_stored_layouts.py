@@ -30,9 +30,9 @@ def changes(former, present):
     return "" if len(present["prefixItems"]) == count else "has more fields"
 
 
-def is_record(layout):
-    """Whether this is a record, and not a part of one: it begins with its tag. No former release could read a new one."""
-    return "enum" in layout.get("prefixItems", [{}])[0]
+def tag_of(layout):
+    """The tag with which a record begins; empty for a part of one. No former release could read a record with a new tag."""
+    return tuple(layout.get("prefixItems", [{}])[0].get("enum", ()))
 
 
 @pytest.mark.parametrize("what", records.VERSIONS)
@@ -42,7 +42,11 @@ def test_a_stored_layout_changes_with_its_version_alone(commit, what):
     present = records.stored()[what]
     found = {name: reason for name, former in release["layouts"].items() if (reason := changes(former, present.get(name)))}
     if release["version"] == records.VERSIONS[what]:  # a later version may add records, and reads the former ones as they are
-        found |= {name: "is new" for name in present.keys() - release["layouts"].keys() if is_record(present[name])}
+        by_tag = {tag_of(layout): layout for layout in release["layouts"].values()}
+        for name in filter(lambda name: tag_of(present[name]), present.keys() - release["layouts"].keys()):
+            former = by_tag.get(tag_of(present[name]))  # a subclass may extend a record, as `Executed` does
+            if reason := "is new" if former is None else changes(former, present[name]):
+                found[name] = reason
     if any(DATA.glob(f"{commit}-*.tar.xz")):
         found = {name: reason for name, reason in found.items() if reason != "has more fields"}
     assert found == {}, f"{what} need a new version"

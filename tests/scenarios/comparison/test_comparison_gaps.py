@@ -110,7 +110,8 @@ def test_an_int_that_became_a_float_is_no_difference_at_a_replica_that_lagged(so
     cluster.assert_agreement()
 
 
-def test_a_replica_that_gets_an_added_container_late_inherits_no_digest_without_it(sources):
+def test_a_replica_that_gets_an_added_container_late_inherits_no_digest_without_it(sources, monkeypatch):
+    monkeypatch.setattr("stretto.replication.views.view_log.ViewLog.needs_mark", False)  # the log would begin after the mark
     cluster = Cluster(sources)
     cluster.stop(0, 1, 2)
     cluster.start(SHOP, 2)

@@ -152,7 +152,7 @@ def test_the_first_differing_call_is_found_in_several_rounds(sources, monkeypatc
     cluster.stop(2)
     for method in ["forget"] * 10 + ["pay"] + ["forget"] * 10:
         cluster.do(method, 1 if method == "pay" else 2, wait_ns=SETTLED_NS // 4)
-    cluster.start(EDITED, 2)
+    cluster.start(SHOP, 2, surcharge=5)
     cluster.run(2 * SETTLED_NS)
     assert f"a call of pay at position {cluster.replicas[0].state.log.last - 10}." in cluster.stopped[2]
 

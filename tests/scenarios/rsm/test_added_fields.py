@@ -11,7 +11,7 @@ from stretto import catalog
 from stretto.core.protocol import Backup
 from stretto.core.state_machine import FAILURE, encode
 from stretto.core.user_code import LossyEdit
-from stretto.replication.messages import CodeVersion, Upgrade
+from stretto.replication.messages import VIEW_MARK, CodeVersion, Upgrade
 from stretto.services.edits.service_code import ServiceCode
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
@@ -189,7 +189,8 @@ def test_leader_that_alone_is_edited_changes_no_state(sources):
     assert cluster.ask("take", 1) == OLD_ROW
 
 
-def test_checkpoint_of_a_replica_that_got_the_edit_late_is_normalized(sources):
+def test_checkpoint_of_a_replica_that_got_the_edit_late_is_normalized(sources, monkeypatch):
+    monkeypatch.setattr("stretto.replication.views.view_log.ViewLog.needs_mark", False)  # the log would begin after the mark
     cluster = Cluster(sources.load(PLAIN))
     cluster.stop(0, 1, 2)
     cluster.start(cluster.service, 2)
@@ -204,14 +205,14 @@ def test_checkpoint_of_a_replica_that_got_the_edit_late_is_normalized(sources):
     cluster.assert_equal()
 
 
-def test_start_without_an_edit_adds_no_entry_and_visits_no_record(sources, monkeypatch):
+def test_start_without_an_edit_adds_no_configuration_and_visits_no_record(sources, monkeypatch):
     cluster = Cluster(sources.load(NOTED))
     cluster.stop(0, 1, 2)
     last = cluster.replicas[0].state.log.last
     monkeypatch.setattr(ServiceMachine, "normalize", lambda *_, **__: pytest.fail("it normalizes"))
     cluster.start(cluster.service)
     cluster.assert_equal()
-    assert cluster.replicas[0].state.log.last == last
+    assert [entry.session for entry in cluster.replicas[0].state.log.entries(last + 1)] == [VIEW_MARK]
 
 
 def test_version_3_keeps_old_records_as_they_are_and_the_rise_makes_replicas_equal(sources):

@@ -58,7 +58,8 @@ class ServiceDigester:
 
     def changes_of_last(self, undos: Sequence[Undo], counts: list[int]) -> tuple[int, bytes | None]:
         """See `stretto.core.redo.Redo.changes_of`."""
-        (change,) = _changes(self._covered, (undos,), made := [], counts)
+        made: list[Any] = []
+        (change,) = _changes(self._covered, (undos,), made, counts)
         if not made or not all(made):
             return change, None if made else b""
         made.reverse()
