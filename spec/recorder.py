@@ -88,7 +88,7 @@ class Recorder:
             (StateTransfer, "_append", commit),
             (ViewChange, "_leave", vote),
             (ViewChange, "_make_vote", vote),
-            (ViewChange, "_enter", self._adopt_view),
+            (ViewChange, "_adopt", self._adopt_view),
             (Group, "enter_view", self._enter_view),
             (Group, "take", self._take_incarnation),
             (PeerReplica, "begin", self._begin),
