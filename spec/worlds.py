@@ -101,6 +101,24 @@ class DoubtWorld(World):
         """
 
 
+@dataclass(frozen=True)
+class EffectsWorld(World):
+    """The constants of Effects.tla."""
+
+    module: ClassVar[str] = "Effects"
+
+    serving: int = 2
+    edits: int = 1
+
+    def configuration(self) -> str:
+        return f"""
+            INIT EffectsInit NEXT EffectsNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
+            INVARIANTS NoAnsweredCallChanges
+            {self._bounds()}
+                MaxCode = {self.edits}
+        """
+
+
 WORLDS = {
     "three": World(3, 2, commits=True),
     "five": World(5, 2),
@@ -131,6 +149,10 @@ WORLDS = {
     "doubt-commits": DoubtWorld(3, 1, commits=True),
     "doubt-three-views": DoubtWorld(3, 1, views=3, serving=2, all_restart=False),
     "speculative-doubt": DoubtWorld(3, 2, adaptive=False),
+    "edit": EffectsWorld(3, 2),
+    "edit-commits": EffectsWorld(3, 1, commits=True),
+    "edit-twice": EffectsWorld(3, 1, views=3, serving=3, edits=2),
+    "speculative-edit": EffectsWorld(3, 2, adaptive=False),
 }
 
 WEAKENED = {
@@ -178,6 +200,13 @@ WEAKENED = {
         ("vote-unknown-to-peers", "doubt-three-views", "IsKnownToPeers <- Unchecked"),
         ("doubt-ended-by-f-peers", "doubt-three-views", "EnteredNeeded <- F"),
         ("doubt-ended-by-an-old-view", "doubt", "EnteredPeers <- AllPeers"),
+        ("vote-without-effects", "edit", "VoteOffer <- NoOffer"),
+        ("start-view-without-effects", "edit", "StartViewOffer <- NoStartViewOffer"),
+        ("entries-without-effects", "edit-commits", "EntriesOffer <- NoOffer"),
+        ("applied-effects-not-offered", "edit", "OfferedUntil <- OnlyOwnEffects"),
+        ("no-mark", "edit-commits", "Marked <- Unmarked"),
+        ("mark-at-the-end", "edit", "MarkAfter <- AtTheEnd"),
+        ("edit-in-the-old-view", "edit", "ViewAfterCrash <- SameView"),
     )
 }
 """Each is a safe world with one rule replaced, so only that rule can cause the violation."""

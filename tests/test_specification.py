@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 SPEC = Path(__file__).parents[1] / "spec"
 TEXT = (SPEC / "Adaptive.tla").read_text(encoding="utf-8")
-EXTENSIONS = "".join((SPEC / name).read_text(encoding="utf-8") for name in ("Settled.tla", "Doubt.tla"))
+EXTENSIONS = "".join((SPEC / name).read_text(encoding="utf-8") for name in ("Settled.tla", "Doubt.tla", "Effects.tla"))
 
 
 @pytest.fixture
@@ -38,6 +38,11 @@ def test_recorder_sees_the_steps_of_a_run(check):
         steps, violation = check.record("adaptive", 3, seed)
         assert violation is None
         actions |= {step["action"] for step in steps}
+        entered = dict.fromkeys(range(3), 0)
+        for step in steps:
+            if step["action"] in ("Start", "Enter"):
+                entered[step["replica"]] = step["view"]
+            assert step["action"] != "Accept" or step["view"] == entered[step["replica"]], "a log has changed outside the wrapped methods"
     assert actions >= {"Accept", "Match", "Commit", "Vote", "Start", "Enter", "Write", "Read"}
 
 
