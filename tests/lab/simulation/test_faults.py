@@ -32,6 +32,7 @@ ELSEWHERE = (
     "edit",
     "harmless_edit",
     "deploy",
+    "edited_crash",
     "attacker",
     "old_copy",
     "damaged_state",
