@@ -42,10 +42,10 @@ from stretto.storage.files import Content
 from stretto.storage.format import CHECKPOINT, Codec, Frame, Header
 from stretto.storage.store import checkpoint_chunks
 
-_STEP_NS, _PAUSE_S = 100_000, 0.000_1
+_STEP_NS, _PAUSE_S = 200_000, 0.000_1
 """For how long the work keeps the interpreter, and for how long it leaves it to the replica then."""
 _BLOCK_BYTES = 16 << 10
-"""The records of small frames are joined into blocks of this size."""
+"""Small frames are read together, and joined into blocks, up to this size."""
 _UNSYNCED_BYTES = 1 << 20
 """A sync of the log may have to wait for that of a new file, so this is synced in small parts."""
 _MIN_WINDOW_LOG = 20
@@ -126,7 +126,7 @@ class Rewriter:
             frames = self._frames(compressed)
             state, log, state_format = takewhile(_has_records, frames), frames, compressed.summary.format
         else:
-            contents = read_contents(files)
+            contents = read_contents(files, is_lazy=True)
             state = chain.from_iterable(file.frames for file in contents if file.header.kind == CHECKPOINT)
             log = chain.from_iterable(file.frames for file in contents if file.header.kind != CHECKPOINT)
             state_format = self.format_of(directory)
@@ -163,7 +163,7 @@ class Rewriter:
         return summary
 
     def _strip(self, directory: str) -> None:
-        *replaced, last = read_contents(self._files(directory))
+        *replaced, last = read_contents(self._files(directory), is_lazy=True)
 
         def records() -> Iterator[Message]:
             return self._records(chain.from_iterable(file.frames for file in replaced))
@@ -225,6 +225,7 @@ class Rewriter:
     def _blocks(self, frames: Iterable[Frame], keeps_effects: bool) -> Iterator[bytes]:
         rules, encode, records, size = self._rules, msgspec.msgpack.Encoder().encode, list[Message](), 0
         for frame in frames:
+            self._pace()
             for record in self._codec.records(frame):
                 self._is_outvoted |= rules.is_outvoted(record)
                 self._has_effects |= keeps_effects and rules.has_effect(record)
@@ -277,7 +278,7 @@ def _sync(file: BinaryIO) -> None:
 
 
 class _PacedDirectory(ReadOnlyDirectory):
-    """Its files call `pace` before each read, and raise MemoryError for a read of more than `max_bytes`."""
+    """Its files call `pace` before each read from the disk, and raise MemoryError for a read of more than `max_bytes`."""
 
     def __init__(self, directory: Path, dir_fd: int, pace: Callable[[], None], max_bytes: int) -> None:
         super().__init__(directory, whole_bytes=0, dir_fd=dir_fd)
@@ -289,8 +290,11 @@ class _PacedDirectory(ReadOnlyDirectory):
 
 
 class _PacedContent:
+    """Keeps the last part that it has read, since most frames are tiny."""
+
     def __init__(self, content: Content, pace: Callable[[], None], max_bytes: int) -> None:
         self._content = content
+        self._start, self._held = 0, b""
         self._pace = pace
         self._max_bytes = max_bytes
 
@@ -298,10 +302,13 @@ class _PacedContent:
         return len(self._content)
 
     def __getitem__(self, part: slice) -> bytes:
-        self._pace()
-        if part.stop is not None and (size := part.stop - (part.start or 0)) > self._max_bytes:
-            raise MemoryError(f"a frame has {size} bytes")
-        return self._content[part]
+        start, stop = part.start or 0, len(self) if part.stop is None else part.stop
+        if start < self._start or stop > self._start + len(self._held):
+            self._pace()
+            if stop - start > self._max_bytes:
+                raise MemoryError(f"a frame has {stop - start} bytes")
+            self._start, self._held = start, self._content[start : max(stop, start + _BLOCK_BYTES)]
+        return self._held[start - self._start : stop - self._start]
 
     def find(self, wanted: bytes, offset: int) -> int:
         return self._content.find(wanted, offset)
