@@ -59,7 +59,8 @@ class EffectLog:
         if gap := position - 1 - self._start - len(effects):
             effects += [None] * gap
             self._sizes += [self.size] * gap
-        size = self.size + _EFFECT_BYTES + len(effect.changes) + len(b"".join(effect.results))
+        results = effect.results  # joining many is faster than adding up their lengths
+        size = self.size + _EFFECT_BYTES + len(effect.changes) + len(results[0] if len(results) == 1 else b"".join(results))
         if effect.events or effect.large:
             size += sum(len(name) + len(value) for name, value in (*effect.events, *effect.large))
         self.size = size
@@ -75,7 +76,8 @@ class EffectLog:
 
     def size_at(self, position: int) -> int:
         """The value of `size` when the log ended at `position`, which is not before the start."""
-        return self._sizes[min(position - self._start, len(self._effects))]
+        index = position - self._start
+        return self._sizes[index] if index < len(self._sizes) else self.size
 
     @property
     def last_layout(self) -> EffectLayout | None:

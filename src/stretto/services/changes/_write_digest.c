@@ -178,8 +178,9 @@ note_key(Covered *covered, PyObject *made, PyObject *key, PyObject *value)
     return NOTE(made, PyTuple_Pack(value == NULL ? 2 : 3, covered->name, key, value));
 }
 
+/* `is_final`: whether the walk ends with this step, so that no other needs its hash. */
 static int
-take_key(uint64_t *change, Covered *covered, PyObject *made, PyObject *key, PyObject *step, int is_cell)
+take_key(uint64_t *change, Covered *covered, PyObject *made, PyObject *key, PyObject *step, int is_cell, int is_final)
 {
     PyObject *known = NULL, *later, *value = NULL, *number = NULL, *old = replaced_by(step);
     uint64_t before = 0;
@@ -199,8 +200,10 @@ take_key(uint64_t *change, Covered *covered, PyObject *made, PyObject *key, PyOb
         works = after >> CALL_SHIFT == covered->call || /* else our value is the one that a later call has replaced */
                 ((later = PyDict_GetItemWithError(covered->later, key)) != NULL && note_key(covered, made, key, replaced_by(later)));
     }
-    works = works && (old == NULL || add_hash(&before, crc, old)) && (!covered->call || set_key(&covered->later, key, step)) &&
-            set_key(&covered->hashes, key, number = PyLong_FromLongLong((before & digest_mask) | covered->call << CALL_SHIFT));
+    works = works && (old == NULL || add_hash(&before, crc, old));
+    if (works && !is_final)
+        works = (!covered->call || set_key(&covered->later, key, step)) &&
+                set_key(&covered->hashes, key, number = PyLong_FromLongLong((before & digest_mask) | covered->call << CALL_SHIFT));
     *change -= before;
     Py_XDECREF(number);
     Py_XDECREF(value);
@@ -299,7 +302,7 @@ take_list_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *mad
 }
 
 static int
-take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, PyObject *step)
+take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, PyObject *step, int is_final)
 {
     PyObject *undo;
     int is_cell, is_list;
@@ -319,7 +322,7 @@ take_step(uint64_t *change, Covered *covered, PyObject *redo, PyObject *made, Py
         return 0;
     if (is_list)
         return take_list_step(change, covered, redo, made, step);
-    return take_key(change, covered, made, is_cell ? Py_None : PyTuple_GET_ITEM(step, 2), step, is_cell);
+    return take_key(change, covered, made, is_cell ? Py_None : PyTuple_GET_ITEM(step, 2), step, is_cell, is_final);
 }
 
 /* Go back to the previous call with any steps, and store the number of changes of the present one. `left`: its steps. */
@@ -332,7 +335,7 @@ take_call(Covered *covered, PyObject *made, PyObject *counts, Py_ssize_t *call, 
         *left = PyLong_AsSsize_t(PyList_GET_ITEM(counts, *call));
     for (; covered->container != NULL; covered++) {
         covered->call = *call + 1;
-        if (!note_appends(covered, made))
+        if (covered->appended && !note_appends(covered, made))
             return 0;
     }
     if (ended < PyList_GET_SIZE(counts) && PyList_SetItem(counts, ended, PyLong_FromSsize_t(PyList_GET_SIZE(made) - *noted)) < 0)
@@ -342,7 +345,7 @@ take_call(Covered *covered, PyObject *made, PyObject *counts, Py_ssize_t *call, 
 }
 
 static PyObject *
-take_entry(Covered *covered, PyObject *redo, PyObject *made, PyObject *counts, PyObject *entry)
+take_entry(Covered *covered, PyObject *redo, PyObject *made, PyObject *counts, PyObject *entry, int is_first)
 {
     PyObject *undos = PySequence_Fast(entry, "an entry is a sequence of undo data");
     uint64_t change = 0;
@@ -355,11 +358,11 @@ take_entry(Covered *covered, PyObject *redo, PyObject *made, PyObject *counts, P
         works = PyList_Size(steps) >= 0;
         for (Py_ssize_t j = 0; works && j < PyList_GET_SIZE(steps); j++, left--)
             works = (!has_calls || left || take_call(covered, made, counts, &call, &left, &noted)) &&
-                    take_step(&change, covered, redo, made, PyList_GET_ITEM(steps, j));
+                    take_step(&change, covered, redo, made, PyList_GET_ITEM(steps, j), is_first && !i && j == PyList_GET_SIZE(steps) - 1);
     }
     works = works && (!has_calls || take_call(covered, made, counts, &call, &left, &noted));
     for (; works && covered->container != NULL; covered++)
-        works = take_appends(&change, covered, redo, made);
+        works = !covered->appended || take_appends(&change, covered, redo, made);
     Py_XDECREF(undos);
     return works ? PyLong_FromUnsignedLongLong(change & digest_mask) : NULL;
 }
@@ -376,34 +379,40 @@ restore_lists(PyObject *redo)
 }
 
 static PyObject *
-changes(PyObject *Py_UNUSED(module), PyObject *arguments)
+changes(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
 {
     PyObject *containers, *entries, *made, *counts, *found = NULL, *redo = NULL;
     Covered *covered;
     int works;
 
-    if (!PyArg_ParseTuple(arguments, "O!OOO!", &PyTuple_Type, &containers, &entries, &made, &PyList_Type, &counts))
+    if (count != 4 || !PyTuple_Check(containers = arguments[0]) || !PyList_Check(counts = arguments[3])) {
+        PyErr_SetString(PyExc_TypeError, "changes(covered: tuple, entries, made, counts: list)");
         return NULL;
+    }
+    entries = arguments[1], made = arguments[2];
     if ((covered = PyMem_Calloc(PyTuple_GET_SIZE(containers) + 1, sizeof(Covered))) == NULL) /* the last one ends a search */
         return PyErr_NoMemory();
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(containers); i++) {
         PyObject **fields = PySequence_Fast_ITEMS(PyTuple_GET_ITEM(containers, i));
 
-        covered[i] = (Covered){.container = fields[0], .seed = PyLong_AsUnsignedLongMask(fields[1]), .name = fields[2]};
+        covered[i].container = fields[0];
+        covered[i].seed = PyLong_AsUnsignedLongMask(fields[1]);
+        covered[i].name = fields[2];
     }
     works = (redo = PyList_New(0)) != NULL && (found = PySequence_List(entries)) != NULL;
     for (Py_ssize_t i = works ? PyList_GET_SIZE(found) : 0; works && i--;) {
-        PyObject *change = take_entry(covered, redo, made, counts, PyList_GET_ITEM(found, i));
+        PyObject *change = take_entry(covered, redo, made, counts, PyList_GET_ITEM(found, i), !i);
 
         works = change != NULL && PyList_SetItem(found, i, change) == 0;
     }
     if (redo != NULL)
         restore_lists(redo);
-    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(containers); i++) {
-        Py_XDECREF(covered[i].held);
-        Py_XDECREF(covered[i].hashes);
-        Py_XDECREF(covered[i].later);
-    }
+    for (Covered *each = covered; each->container != NULL; each++)
+        if (each->held != NULL) {
+            Py_DECREF(each->held);
+            Py_XDECREF(each->hashes);
+            Py_XDECREF(each->later);
+        }
     PyMem_Free(covered);
     Py_XDECREF(redo);
     if (PyErr_Occurred())
@@ -418,7 +427,8 @@ changes(PyObject *Py_UNUSED(module), PyObject *arguments)
 PyMODINIT_FUNC
 PyInit__write_digest(void)
 {
-    static PyMethodDef methods[] = {{"changes", changes, METH_VARARGS, NULL}, {"sum_of", sum_of, METH_VARARGS, NULL}, {0}};
+    static PyMethodDef methods[] = {
+        {"changes", (PyCFunction)(void (*)(void))changes, METH_FASTCALL, NULL}, {"sum_of", sum_of, METH_VARARGS, NULL}, {0}};
     static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.services.changes._write_digest", .m_size = -1,
                                             .m_methods = methods};
     static PyObject *list_type;

@@ -63,7 +63,10 @@ class ServiceDigester:
         if not made or not all(made):
             return change, None if made else b""
         made.reverse()
-        return change, stored_bytes(made) or None
+        try:
+            return change, encode(made)
+        except Exception:  # each entry comes here, so the usual case saves a call
+            return change, stored_bytes(made) or None
 
 
 def _pairs_of(container: Any) -> Iterable[tuple[Any, Any]]:
