@@ -54,9 +54,9 @@ class EffectLog:
         """Up to this position, other code than this process's may have executed the entries. So peers get them with their effects."""
 
     def add(self, position: int, effect: Effect, layout: EffectLayout) -> Effect:
-        """Keep the effect of the log's last entry. Returns it as its record has it."""
+        """Keep the effect of the log's last entry, which names no layout. Returns it as its record has it."""
         effects = self._effects
-        if gap := position - 1 - self._start - len(effects):
+        if gap := position - self._start - len(self._sizes):
             effects += [None] * gap
             self._sizes += [self.size] * gap
         results = effect.results  # joining many is faster than adding up their lengths
@@ -65,8 +65,6 @@ class EffectLog:
             size += sum(len(name) + len(value) for name, value in (*effect.events, *effect.large))
         self.size = size
         self._sizes.append(size)
-        if effect.layout is not None:
-            effect = replace(effect, layout=None)
         effects.append(effect)
         if layout is self.layout or layout == self.layout:
             return effect

@@ -60,7 +60,7 @@ class ServiceDigester:
         """See `stretto.core.redo.Redo.changes_of`."""
         made: list[Any] = []
         (change,) = _changes(self._covered, (undos,), made, counts)
-        if not made or not all(made):
+        if not (made and all(made)):
             return change, None if made else b""
         made.reverse()
         try:
