@@ -1,5 +1,6 @@
 """A query whose results differ between replicas fails by itself. No replica stops, and no data counts as different."""
 
+from functools import partial
 from itertools import count
 
 import pytest
@@ -9,6 +10,7 @@ from stretto import Cell, OperationFailed, Service, catalog, operation, query
 from stretto.core.cluster_version import Since
 from stretto.core.config import Limits
 from stretto.core.results import FEW, LARGE
+from stretto.core.state_machine import encode
 from stretto.replication.messages import QueryResults
 from stretto.replication.rsm.query_results import NOT_KEPT
 from stretto.replication.rsm.state import ReplicatedState
@@ -80,11 +82,11 @@ class World(Stage):
         self.caller = self.client()
         assert self.outcomes("sell") == [1]
 
-    def send_calls(self, *methods, reads=False):
+    def send_calls(self, *methods, reads=False, order=0):
         """Make these calls in one request."""
         handles = [next(HANDLES) for _ in methods]
         for method, handle in zip(methods, handles, strict=True):
-            self.caller.call(CODEC.encode(method), lambda result, handle=handle: self.results.__setitem__(handle, result), reads=reads)
+            self.caller.call(CODEC.encode(method), partial(self.results.__setitem__, handle), order=order, reads=reads)
         return dict(zip(handles, methods, strict=True))
 
     def outcomes(self, *methods, reads=False):
@@ -208,6 +210,27 @@ def test_checkpoints_are_equal_and_all_replicas_restart():
         world.restart(index)
     world.run(1_000 * MS)
     assert world.outcomes("sell") == [2]
+    world.assert_healthy()
+
+
+@pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
+@pytest.mark.parametrize("end", ["stop", "crash after a checkpoint"])
+def test_a_pipelines_query_keeps_its_result_over_a_restart_of_all_replicas(protocol, end):
+    """It cannot be repeated, since the pipeline's later calls have changed what it read."""
+    world = World(protocol, values=range(6))
+    calls = world.send_calls("total", "sell", order=1)
+    world.run(400 * MS, lambda flight: flight.destination < 3)
+    for index, replica in enumerate(world.replicas):
+        if end == "crash after a checkpoint":
+            replica.reader.compact_now()
+        world.crash(index)
+        if end == "stop":
+            world.ports[index].records = list(replica.final_records())
+    world.lose()
+    for index in range(3):
+        world.restart(index)
+    world.run(2_000 * MS)
+    assert [world.results[handle] for handle in calls] == [encode(1), encode(2)]
     world.assert_healthy()
 
 

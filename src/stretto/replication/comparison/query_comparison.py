@@ -9,22 +9,30 @@ Each query gets the result that f+1 replicas have, and fails if there is none. T
 replica stops: damaged data shows in the write digest, or in a checkpoint. A client that counts equal replies needs none of this, so it
 adds no delay to a fast path.
 
-A replica that has the request only from a checkpoint lacks these results, and abstains.
+A replica that has the request only from a peer's checkpoint lacks these results, and abstains. If all did so after a restart, the client
+would have to repeat the query, which a pipeline cannot. So each replica stores its own results after its checkpoints.
 """
 
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any
 
+from msgspec.structs import replace
+
 from stretto.core.errors import OperationFailed
-from stretto.core.node import Address
+from stretto.core.node import Address, Message
 from stretto.core.state_machine import FAILURE, comparable, encode, method_of
 from stretto.replication.messages import GetQueryResults, QueryResults, Request, Results
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.query_results import NOT_KEPT, ResultsWithQueries
+from stretto.replication.records import Outcome
+from stretto.replication.rsm.query_results import NOT_KEPT, ResultsWithQueries, with_queries
 
 _TIMER = "query results"
+
+_SESSIONS_PER_RECORD = 16
+"""Each record is copied when it is written, and the results of one request may be many kilobytes."""
 
 
 @dataclass(slots=True)
@@ -131,6 +139,24 @@ class QueryComparison(Part):
         if method not in self._reported:
             self._reported.add(method)
             self.port.report("query results differ", position=position, method=method)
+
+    def records(self) -> list[Message]:
+        """See `Part`. Entries that are not committed stay in the log, whose replay gives their results."""
+        state = self.state
+        kept = (
+            (session, record.position, tuple(record.results))
+            for session, record in state.sessions.records.items()
+            if type(record.results) is ResultsWithQueries and record.position <= state.committed
+        )
+        groups = batched(kept, _SESSIONS_PER_RECORD, strict=False)
+        return [Outcome(state.outcome_at(state.committed), query_results=group) for group in groups]
+
+    def replay(self, record: Message) -> None:
+        sessions = self.state.sessions.records
+        for session, position, results in record.query_results if isinstance(record, Outcome) else ():
+            last = sessions.get(session)
+            if last is not None and last.position == position and type(last.results) is ResultsWithQueries:
+                sessions[session] = replace(last, results=with_queries(results, last.results.queries))
 
     def leave_view(self) -> None:
         """See `Part`. The clients repeat their requests."""

@@ -51,8 +51,8 @@ class _Rules:
                 return request_of(record)
             if len(record.operations) > 1 or not record.effect.changes:
                 return replace(record, effect=_without_reads(record.effect))
-        elif type(record) is Outcome and record.large_results:
-            return replace(record, large_results=())
+        elif type(record) is Outcome and (record.large_results or record.query_results):
+            return replace(record, large_results=(), query_results=())
         return record
 
     def large_changes(self, records: Iterable[Message]) -> Iterator[LargeChange]:
