@@ -1,6 +1,9 @@
-"""The defaults that a host's port inherits."""
+"""The secrets that a host's port supplies."""
 
 from random import Random
+from types import SimpleNamespace
+
+import pytest
 
 from stretto.core.node import Port
 from stretto.runtime.host.node_host import NodeHost
@@ -8,13 +11,16 @@ from stretto.testing import RecordingPort
 
 
 class BarePort(Port):
-    def __init__(self):
-        self.random = Random(1)
+    pass
 
 
 def test_secrets_of_a_real_host_do_not_come_from_the_seeded_generator():
-    assert BarePort().secret_bytes(16) != BarePort().secret_bytes(16)
-    assert NodeHost.secret_bytes is Port.secret_bytes
+    assert NodeHost.secret_bytes(SimpleNamespace(random=Random(1)), 16) != NodeHost.secret_bytes(SimpleNamespace(random=Random(1)), 16)
+
+
+def test_a_host_must_supply_its_own_secrets():
+    with pytest.raises(TypeError, match="secret_bytes"):
+        BarePort()
 
 
 def test_secrets_of_a_seeded_port_repeat_and_leave_its_generator_alone():
