@@ -299,6 +299,26 @@ def test_a_late_replica_rolls_back_a_call_that_the_new_code_has_executed_again(s
     assert cluster.fees(1) == [20] * 3
 
 
+def test_the_mark_of_a_leader_without_effects_follows_the_answered_calls(sources):
+    """The cluster moves from memory to disk, and only replica 2 has one yet. A moved call would get other random numbers."""
+
+    class Moving(Cluster):
+        def _port(self, address):
+            self._durable = address == 2
+            return super()._port(address)
+
+    cluster = Moving(sources)
+    cluster.pay(1)
+    log = cluster.replicas[0].state.log
+    position, summary = log.last, log.last_hash
+    assert cluster.replicas[0].state.committed < position
+    cluster.crash(2)
+    cluster.lose()
+    cluster.start(2, fee=1, keep=lambda flight: (type(flight.message), flight.source) != (DoViewChange, 1))
+    assert cluster.marks(0) == 1
+    assert all(replica.state.log.matches(position, summary) for replica in cluster.replicas)
+
+
 def test_a_view_that_ends_with_a_configuration_serves_no_call_before_the_mark(sources):
     cluster = Cluster(sources)
     leader = cluster.replicas[0]
