@@ -306,3 +306,16 @@ def test_no_random_edit_passes_and_does_harm(seeds):
     assert [each.report for each in found if is_miss(each)] == []
     assert false_alarms(found) <= 0.1
     assert {each.harm for each in found} == {"wrong", "fails", "none"}
+def test_a_part_of_a_combined_base_class_upgrades_only_from_its_own_previous(judged):
+    source = f"""{SHOP}
+from stretto.batteries import Counters, Locks
+class Part(App):
+    previous = App
+{upgrade(2, "first(self, old)")}
+App = Old = stretto.combine(Part, Counters, Locks, version=2)
+# later
+"""
+    without_locks = "class App(stretto.combine(Part, Counters, version=2)):\n    previous = Old\n" + upgrade(3, "super().upgrade(old)")
+    assert harms(judged("# later\n", without_locks, source=source, active=2)) == {Harm.BROKEN}
+
+

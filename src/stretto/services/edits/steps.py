@@ -90,12 +90,19 @@ class _Upgrade:
                     yield from self.steps(statement.body, (*around, head), rises)
                     yield from self.steps(getattr(statement, "orelse", []), (*around, head, "else:"), rises)
                 case ast.Expr(ast.Call(ast.Attribute(owner, "upgrade"), [*_, ast.Name(self._old)])) if base := self._base(owner):
-                    for method in upgrades_of(base, 0, code_version(self._service)):
-                        yield from _of_method(self._service, method, rises)
+                    yield from self._of_base(base, rises)
                 case ast.Pass() | ast.Return(None) | ast.Raise() | ast.Continue() | ast.Break():
                     pass
                 case _:
                     yield _step(statement, around, rises)
+
+    def _of_base(self, base: Any, rises: list[_Rise]) -> Iterator[Step]:
+        """A combined class calls an `upgrade` that takes the old service only when that part's `previous` is replaced."""
+        for method, takes_service in upgrades_of(base, 0, code_version(self._service)).items():
+            if method is base.upgrade or not takes_service:
+                yield from _of_method(self._service, method, rises)
+            elif own := [rise for rise in rises if method in upgrades_of(base, rise.old, rise.new)]:
+                yield from _of_method(self._service, method, own)
 
     def _base(self, owner: ast.expr) -> Any:
         """The class whose `upgrade` is called on `super()` or on a name; None if that is no base class."""
