@@ -72,3 +72,16 @@ def test_a_local_service_warns_and_reaches_the_breaking_version():
     with pytest.warns(UserWarning, match="Order.qty is gone .in place.; so .* only at `stretto upgrade`"):
         shop = local(successor(with_shorter_result))
     assert shop.place(Order("tea")) == Shorter("tea")
+
+
+def double(self, old):
+    for index, each in enumerate(old.items):
+        self.items[index] = 2 * each
+
+
+def test_an_upgrade_that_a_copy_has_left_behind_never_runs_again():
+    second = storing(int, version=2, previous=storing(int), upgrade=double)
+    repeating, other = (storing(int, version=3, previous=second, upgrade=each) for each in (double, convert))
+    assert ServiceMachine(other).user_code.forbidden_change(2, 3) == ""
+    with pytest.warns(UserWarning, match="no running cluster activates version 3, since statements of `upgrade` may run a second time"):
+        local(repeating)

@@ -114,7 +114,7 @@ def judge(old: Description, new: Description) -> list[Finding]:
     if new.code_version < old.version:
         return [Finding(Harm.FALLS, f"version {old.version} is active, and this code has version {new.code_version}")]
     if new.version != old.version:
-        return [*_of_conversion(old, new), *_of_callers(old, new)]
+        return [*_of_conversion(old, new), *_of_steps(old, old), *_of_callers(old, new)]  # `old` has the steps of the whole code
     return [*_of_data(old, new), *_of_steps(old, new), *_of_callers(old, new)]
 
 
