@@ -80,6 +80,14 @@ def test_comments_and_the_order_of_a_union_are_no_part_of_a_description(sources)
     assert described(sources.load(edited)) == described(sources.load(SHOP))
 
 
+def test_the_order_of_a_set_is_no_part_of_a_description(sources):
+    """With strings, that order differs between the command's process and a replica's. These numbers collide in any process."""
+    source = SHOP.replace("import dataclasses", "import attrs, dataclasses").replace("@dataclasses.dataclass", "@attrs.define")
+    source = source.replace("None]\n", "None] = attrs.field(validator=attrs.validators.in_(SET))\n")
+    one, other = (described(sources.load(source.replace("SET", each))) for each in ("set([0, 8])", "set([8, 0])"))
+    assert one == other
+
+
 def test_a_description_holds_no_secret_but_notices_another(sources):
     description = described(sources.load(SHOP))
     assert b"hunter" not in msgspec.msgpack.encode(description)

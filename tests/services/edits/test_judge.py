@@ -191,6 +191,7 @@ def test_all_findings_are_named_and_each_consent_covers_only_its_own(judged):
         ("int", "decimal.Decimal"),
         ("int", "int | None"),
         ("int", "Any"),
+        ("frozendict[str, int]", "Any"),
         ("Kind", "str"),
         ("Literal['a']", "Literal['a', 'b']"),
         ("tuple[int, int]", "list[int]"),
@@ -228,6 +229,47 @@ def test_a_check_of_a_stored_record_includes_its_functions_and_constants(judged,
     )
     source = source.replace("Map[int, Point]", "Map[int, Name]") + "LONGEST = 20\ndef check(text):\n    assert len(text) <= LONGEST\n"
     assert harms(judged(*edit, source=source)) == expected
+
+
+CHECKED = """
+import attrs, functools
+def small(record, attribute, value): assert value <= 9
+def most(limit):
+    def check(record, attribute, value): assert value <= limit
+    return check
+def capped(value, limit=None): return min(value, 9)
+def listed(record, attribute, value): assert value in SIZES
+SIZES = {8, 9}
+@attrs.define
+class Point:
+    x: int = attrs.field(HOOK)
+"""
+
+
+@pytest.mark.parametrize(
+    "hook",
+    [
+        "validator=[attrs.validators.instance_of(int), small]",
+        "validator=attrs.validators.optional(small)",
+        "validator=attrs.validators.in_({8, 9})",
+        "validator=most(9)",
+        "validator=listed",
+        "converter=attrs.Converter(capped)",
+        "converter=[int, capped]",
+        "converter=functools.partial(capped, limit=1)",
+    ],
+)
+def test_a_check_of_attrs_includes_the_functions_and_values_within_it(judged, hook):
+    source = SHOP + CHECKED.replace("HOOK", hook)
+    assert judged(source=source) == []
+    assert harms(judged("9", "3", source=source)) == {Harm.UNREADABLE}
+
+
+def test_a_positional_struct_may_rename_a_field_that_keeps_its_stored_name(judged):
+    source = SHOP.replace("Point(NamedTuple)", "Point(msgspec.Struct, array_like=True)")
+    assert judged(" y: int", " up: int = msgspec.field(name='y')", source=source) == []
+    assert harms(judged(" y: int", " up: int", source=source)) == {Harm.LOST}
+    assert harms(judged(" x: int\n    y: int", " y: int = msgspec.field(name='x')\n    z: int = 0", source=source)) == {Harm.LOST}
 
 
 def upgrade(version, *lines):
@@ -293,19 +335,6 @@ def test_a_copied_class_takes_its_upgrade_along(judged, line, expected):
     assert harms(judged("# later\n", successor(3, line), source=source, active=2)) == expected
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        pytest.param(range(50_000, 50_150), marks=pytest.mark.thorough),
-        pytest.param(range(50_000, 52_000), marks=[pytest.mark.thorough, pytest.mark.release]),
-    ],
-    ids=["few", "many"],
-)
-def test_no_random_edit_passes_and_does_harm(seeds):
-    found = trials(seeds)
-    assert [each.report for each in found if is_miss(each)] == []
-    assert false_alarms(found) <= 0.1
-    assert {each.harm for each in found} == {"wrong", "fails", "none"}
 def test_a_part_of_a_combined_base_class_upgrades_only_from_its_own_previous(judged):
     source = f"""{SHOP}
 from stretto.batteries import Counters, Locks
@@ -319,3 +348,16 @@ App = Old = stretto.combine(Part, Counters, Locks, version=2)
     assert harms(judged("# later\n", without_locks, source=source, active=2)) == {Harm.BROKEN}
 
 
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(range(50_000, 50_150), marks=pytest.mark.thorough),
+        pytest.param(range(50_000, 52_000), marks=[pytest.mark.thorough, pytest.mark.release]),
+    ],
+    ids=["few", "many"],
+)
+def test_no_random_edit_passes_and_does_harm(seeds):
+    found = trials(seeds)
+    assert [each.report for each in found if is_miss(each)] == []
+    assert false_alarms(found) <= 0.1
+    assert {each.harm for each in found} == {"wrong", "fails", "none"}

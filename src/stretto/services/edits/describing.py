@@ -31,7 +31,7 @@ from stretto.services.edits.description import (
     Stored,
     Traits,
 )
-from stretto.services.edits.function_code import checksum_of
+from stretto.services.edits.function_code import checksum_of, text_of_hook
 from stretto.services.edits.steps import steps_of
 from stretto.services.instance import ServiceInstance
 from stretto.services.timers.container import Timers
@@ -129,7 +129,8 @@ class _RecordTable:
             for position, field in enumerate(info.fields):
                 name = field.encode_name if is_opaque(info.cls) else field.name
                 key = position if _is_positional(info) else field.encode_name
-                record.fields.append(_with_default(Field(name, key, self._shape(field.type)), field))
+                alias = "" if field.encode_name in (name, key) else field.encode_name
+                record.fields.append(_with_default(Field(name, key, self._shape(field.type), alias=alias), field))
         return self._indices[info.cls]
 
 
@@ -173,7 +174,7 @@ def _validation_checksum(kind: type) -> int:
     checksums: list[Any] = [checksum_of(getattr(kind, name, None), kind) for name in _HOOKS]
     for attribute in getattr(kind, "__attrs_attrs__", ()):
         for hook in filter(None, (attribute.validator, attribute.converter)):
-            checksums.append((attribute.name, checksum_of(hook, kind) or _scalar(hook)))
+            checksums.append((attribute.name, text_of_hook(hook, kind)))
     return crc32(ascii(checksums).encode()) if any(checksums) else 0
 
 

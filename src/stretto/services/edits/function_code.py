@@ -4,6 +4,10 @@ import ast
 import dis
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from functools import partial
 from inspect import isfunction
 from types import FunctionType
 from typing import Any
@@ -14,6 +18,8 @@ from stretto.services.callers import functions_in
 from stretto.services.edits.clocks.source_trees import tree_of
 from stretto.services.edits.project import INSTALLED, NOT_USERS
 from stretto.services.late_imports import codes_in, resolved
+
+_SCALARS = (bool, int, float, str, bytes, Decimal, date, datetime, timedelta)
 
 _bodies: WeakKeyDictionary[FunctionType, list[ast.stmt]] = WeakKeyDictionary()
 """A replica describes itself after the next release has replaced its files, so it keeps what it has read at its start."""
@@ -56,12 +62,53 @@ def checksum_of(member: object, owner: type) -> int:
         function = waiting.pop()
         texts.append("\n".join(map(ast.unparse, body_of(function))))
         for name, value in _named_by(function, owner):
-            if name.isupper() and _is_constant(constant := value.pattern if isinstance(value, re.Pattern) else value):
+            if name.isupper() and _is_constant(constant := _comparable(value)):
                 texts.append(f"{name} = {constant!a}")
             named = {each for each in functions_in(value) if isfunction(each) and _is_near(each, function)}
             waiting += named - seen
             seen |= named
     return crc32(ascii(sorted(texts)).encode()) if texts else 0
+
+
+def text_of_hook(hook: Any, owner: type, within: tuple[int, ...] = ()) -> str:
+    """A validator or converter of attrs, with all that it is made of. Its `repr` would hide functions, and list a set in any order.
+
+    The names and the code within attrs are left out, since its releases change them. `within`: the IDs of the enclosing parts.
+    """
+    if id(hook) in within:
+        return ""
+    name = type(hook).__name__
+    parts: list[Any] = []
+    match hook:
+        case FunctionType():
+            name = "" if str(hook.__module__).startswith("attr.") else str(checksum_of(hook, owner))
+            for cell in hook.__closure__ or ():
+                with suppress(ValueError):  # it is not bound yet
+                    parts.append(cell.cell_contents)
+        case type():
+            name = hook.__name__
+        case partial():
+            parts = [hook.func, *hook.args, *hook.keywords.items()]
+        case dict():
+            parts = [*hook.items()]
+        case tuple() | list() | set() | frozenset():
+            name, parts = "", [*hook]
+        case object(__attrs_attrs__=attributes):
+            parts = [getattr(hook, each.name, None) for each in attributes]
+        case object(converter=converter):
+            parts = [converter]
+        case _:
+            name = re.sub(" at 0x[0-9a-f]+", "", ascii(_comparable(hook)))
+    return f"{name}({', '.join(sorted({text_of_hook(each, owner, (*within, id(hook))) for each in parts}))})"
+
+
+def _comparable(value: Any) -> Any:
+    """A pattern as its text, and a list or a set of constants as a tuple. The order of a set depends on the hash seed."""
+    if isinstance(value, re.Pattern):
+        return value.pattern
+    if type(value) in (set, frozenset) and all(map(_is_constant, value)):
+        return tuple(sorted(value, key=ascii))
+    return tuple(value) if type(value) is list else value
 
 
 def _named_by(function: FunctionType, owner: type) -> Iterator[tuple[str, Any]]:
@@ -80,4 +127,4 @@ def _is_near(function: FunctionType, caller: FunctionType) -> bool:
 
 
 def _is_constant(value: Any) -> bool:
-    return type(value) in (bool, int, float, str, bytes) or (type(value) is tuple and all(map(_is_constant, value)))
+    return type(value) in _SCALARS or (type(value) is tuple and all(map(_is_constant, value)))

@@ -23,7 +23,7 @@ _READ_AS = {
 }
 """By kind, the other kinds that keep all its values."""
 
-_PLAIN = (NONE, "bool", "int", "float", "str", "bytes", ANY, UNION, "dict", "tuple", *_LISTS)
+_PLAIN = (NONE, "bool", "int", "float", "str", "bytes", ANY, UNION, "dict", "frozendict", "tuple", *_LISTS)
 """The kinds whose values `Any` keeps."""
 
 _LOWER_BOUNDS, _UPPER_BOUNDS = ("gt", "ge", "min_length"), ("lt", "le", "max_length")
@@ -193,7 +193,8 @@ class Resolution:
             if (other := read.get(key)) is None:
                 yield self._surplus(where, wanted, pair)
                 continue
-            if field.name != other.name and (isinstance(key, int) or _has_moved(field, other, given, wanted)):
+            keeps_stored_name = isinstance(key, str) or (field.alias or field.name) == (other.alias or other.name)
+            if field.name != other.name and (not keeps_stored_name or _has_moved(field, other, given, wanted)):
                 yield self._renaming(owner, field.name, other.name)
             yield from self.of(field.shape, other.shape, where)
             if _may_be_omitted(field, given) and (field.if_absent, field.default_checksum) != (other.if_absent, other.default_checksum):
