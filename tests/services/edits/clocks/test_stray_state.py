@@ -248,6 +248,69 @@ def test_a_helper_whose_result_depends_on_earlier_calls_is_named(sources, helper
     assert len(scan(sources, "self.cell.value = compute(key, self.cell)", helper)) == 1
 
 
+@pytest.mark.parametrize(
+    "helper",
+    [
+        """
+        OUTBOX = queue.Queue()
+        def measure(n):
+            RECENT.append(n)  # not stored
+            if len(RECENT) > 100:
+                OUTBOX.put(list(RECENT))
+                RECENT.clear()  # not stored
+        """,
+        """
+        def measure(n):
+            if n not in CACHE:
+                CACHE[n] = [0, 0]  # not stored
+            CACHE[n][0] += 1  # not stored
+            sums = CACHE[n]
+            sums[1] += n
+        """,
+        """
+        def measure(n):
+            CALLS[n] += 1  # not stored
+            lines = []
+            for name, count in CALLS.items():
+                lines.append(f"{name} {count}")
+            logging.info(", ".join(lines))
+        """,
+        """
+        def counter(name):
+            return CACHE.setdefault(name, Till())  # not stored
+        def measure(n):
+            counter("calls").cents += 1
+        """,
+        """
+        class Timer:
+            began = total = 0
+            def start(self):
+                self.began = time.monotonic()  # not stored
+            def stop(self):
+                return time.monotonic() - self.began  # not stored
+        TIMER = Timer()
+        def measure(n):
+            TIMER.start()
+            logging.info("%f", TIMER.stop())
+        """,
+        """
+        def measure(n):
+            now = time.monotonic()  # not stored
+            RECENT.append(now)  # not stored
+            while RECENT[0] < now - 60:
+                RECENT.pop(0)  # not stored
+            logging.info("%d calls a minute", len(RECENT))
+        """,
+    ],
+    ids=["queue", "alias", "report", "registry", "timer", "window"],
+)
+def test_a_metric_that_the_scans_cannot_follow_is_told_its_exemption(sources, helper):
+    helper = "import queue, time\n" + dedent(helper)
+    with pytest.raises(TypeError, match=r"only a metric, .* `# not stored`"):
+        local(load(sources, "measure(key)", helper.replace("# not stored", "")))
+    local(load(sources, "measure(key)", helper))
+
+
 def test_a_test_refuses_state_in_a_global_and_names_the_remedies(sources):
     with pytest.raises(TypeError, match=r"NUMBERS is changed at edited_app\.py:\d+ and read at .* a Cell or Map, .* functools\.cache"):
         local(load(sources, "self.cell.value = next(NUMBERS)"))

@@ -136,7 +136,8 @@ class _Scanner:
                 yield (
                     f"{ast.unparse(change.name)} is changed at {writer.location(change.node)} and read at {reader.location(read)}, but is"
                     " no container, so a rollback misses the change, and a restart loses it; keep state in a Cell or Map, and a pure result"
-                    f" with functools.cache. If the value reaches no data, result or event, end the line that changes it with `{EXEMPTION}`"
+                    f" with functools.cache. If it is only a metric, or otherwise reaches no data, result or event, end each line that"
+                    f" changes it with `{EXEMPTION}`"
                 )
 
     def _reads_of(self, changed: set[Variable]) -> dict[Variable, _Reads]:
