@@ -51,6 +51,6 @@ def test_no_protocol_overrides_a_shared_rule(name: str) -> None:
 @pytest.mark.parametrize("name", protocol_names())
 def test_every_message_for_a_replica_has_a_rule(name: str) -> None:
     rules: set[type[Message]] = set(rules_of(name))
-    only_sent = {"Entries", "CheckpointChunk"} if name == "unreplicated" else set()  # to backups
+    only_sent = {"Entries", "EffectsChunk", "CheckpointChunk"} if name == "unreplicated" else set()  # to backups
     assert {kind.__name__ for kind in set(protocol(name).message_types) - rules} - NOT_FOR_REPLICAS - only_sent in (set(), {"Request"})
     assert rules <= set(protocol(name).message_types)

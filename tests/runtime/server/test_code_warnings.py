@@ -1,36 +1,28 @@
-"""Whether edited code may replay calls that no stored write digest confirms."""
+"""Whether edited code may start from a log whose calls no stored write digest confirms."""
 
 import pytest
 
 from stretto import catalog
 from stretto.replication.records import Outcome
-from stretto.runtime.admin.member_status import SILENT, MemberStatus
 from stretto.runtime.server import code_warnings
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine
 from stretto.testing import Stage
-from support.edited_services import BOOKINGS, WITH_FEE, Sources
-
-NORMAL, VIEW_CHANGE = (MemberStatus(status=status, in_service=True) for status in ("normal", "view change"))
-RESUMING, LOST_STATE = (MemberStatus(status=status, in_service=False) for status in ("resuming", "lost state"))
+from support.edited_services import BOOKINGS, WITH_FEE
+from support.old_logs import without_effects
 
 
-@pytest.mark.parametrize(
-    ("peers", "is_refused"),
-    [([NORMAL, NORMAL], False), ([RESUMING, VIEW_CHANGE], False), ([RESUMING, SILENT], True), ([NORMAL, LOST_STATE], True)],
-    ids=["they serve", "they wait for it", "one is down", "one has no data"],
-)
-def test_an_unchecked_edit_starts_only_beside_a_majority_with_data(tmp_path, monkeypatch, peers, is_refused):
-    with Sources(tmp_path) as sources:
-        editions = [sources.load(BOOKINGS)]
-        stage = Stage(catalog.protocol("adaptive"), 3, lambda: ServiceMachine(editions[-1]), durable=True)
-        stage.call(stage.client(), ServiceCodec(editions[0]).encode("charge", (1, 100)))
-        stage.run(400_000_000)
-        stage.crash(2)
-        port = stage.ports[2]
-        port.records = [record for record in port.records if not isinstance(record, Outcome) or record.fingerprint]
-        editions.append(sources.load(WITH_FEE))
-        stage.restart(2)
-        monkeypatch.setattr(code_warnings, "status_or_silent", lambda config, index: peers[index])
-        objection = code_warnings.objection_to_edit(stage.replicas[2], stage.config, 2)
-    assert objection.startswith("edited code would replay calls of charge") if is_refused else not objection
+@pytest.mark.parametrize(("has_effects", "consent", "is_refused"), [(True, "", False), (False, "EDIT", False), (False, "LOSS", True)])
+def test_an_edit_is_refused_only_if_it_executes_calls_without_consent(sources, monkeypatch, has_effects, consent, is_refused):
+    editions = [sources.load(BOOKINGS)]
+    stage = Stage(catalog.protocol("adaptive"), 3, lambda: ServiceMachine(editions[-1]), durable=True)
+    stage.call(stage.client(), ServiceCodec(editions[0]).encode("charge", (1, 100)))
+    stage.run(400_000_000)
+    stage.crash(2)
+    records = [record for record in stage.ports[2].records if not isinstance(record, Outcome) or record.fingerprint]
+    stage.ports[2].records = records if has_effects else without_effects(records)
+    editions.append(sources.load(WITH_FEE))
+    if consent:
+        monkeypatch.setenv(f"STRETTO_ACCEPT_{consent}", ServiceMachine(editions[-1]).user_code.fingerprint)
+    objection = code_warnings.objection_to_edit(stage.restart(2), stage.config)
+    assert objection.startswith("edited code would execute calls of charge again") if is_refused else not objection

@@ -95,7 +95,8 @@ class Cluster:
         self.idle(6)
 
     def disk_bytes(self, index=0):
-        return len(msgspec.msgpack.encode(list(self.stage.ports[index].records)))
+        """Without the recent large results, which every checkpoint keeps up to a fixed size, since clients may still fetch them."""
+        return len(msgspec.msgpack.encode([each for each in self.stage.ports[index].records if not getattr(each, "large_results", ())]))
 
 
 @pytest.mark.parametrize(("name", "durable"), [("adaptive", True), ("speculative", False), ("nopaxos", True), ("unreplicated", True)])

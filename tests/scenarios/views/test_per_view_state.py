@@ -203,10 +203,11 @@ def forgotten(part: Part) -> set[str]:
 
 
 FORGOTTEN = {
-    "Admission": {"_has_timer", "executed_ns", "query_ns", "has_backlog"},
+    "Admission": {"_awaits_checkpoint", "_has_timer", "executed_ns", "query_ns", "has_backlog"},
     "FailureDetector": {"suspects"},
     "Quiescence": {"answered", "awaited", "postponed", "_offers", "_wakes", "_worked_ns"},
     "OutcomeComparison": {"heard"},
+    "QueryComparison": {"_deferred"},
     "Forwarding": {"lacking", "relayed"},
     "LeaderLog": {
         *("out_of_order", "slow_path", "announced", "stored_by_leader", "diverged"),
