@@ -374,6 +374,26 @@ def test_only_a_receiver_with_other_code_gets_the_effects_that_the_sender_has_ex
     assert [effect.layout.encoding for effect in offers[1].effects] == [b""]
 
 
+@pytest.mark.parametrize("stop", ["crash", "compaction", "uncommitted call"])
+def test_disputed_effects_are_not_copied_after_a_restart_of_all(sources, stop):
+    """Replica 2 must decide between the others by executing the calls. With the leader's effects, it would outvote the sound replica."""
+    cluster = Cluster(sources)
+    cluster.crash(2)
+    vars(cluster.replicas[0].state.machine.service)["fee"] = 666
+    cluster.pay(1)
+    cluster.run(SETTLED_NS)
+    if stop == "compaction":
+        cluster.ports[0].records = cluster.replicas[0].records()
+    elif stop == "uncommitted call":
+        cluster.log_at([0], 2)
+    cluster.cut_power()
+    cluster.start(0, 1, 2, fee=1)
+    assert [index for index in range(3) if cluster.ports[index].stopped] == [0]
+    assert len({replica.state.machine.snapshot() for replica in cluster.running()}) == 1
+    assert cluster.replicas[2].state.machine.service.total.value == (3 if stop == "uncommitted call" else 2)
+    assert not any(replica.writes.withholds_effects() for replica in cluster.running())
+
+
 def test_a_replica_stops_if_it_cannot_hold_an_offered_effect(sources, monkeypatch):
     monkeypatch.setattr("stretto.replication.edits.signature_check.SignatureCheck.reply_to", lambda *_: None)
     cluster = Cluster(sources, n=3)

@@ -106,8 +106,10 @@ class OfferedEffects:
 class EffectTransfer(Part):
     """The part of a replica that makes offers, and serves the effects that they lack."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, is_withheld: Callable[[], bool]) -> None:
         super().__init__(shared)
+        self.is_withheld = is_withheld
+        """Whether only a rescue gets an offer; see `WriteComparison.withholds_effects`."""
         limits = shared.config.limits
         self._max_bytes = min(MAX_OFFERED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 4)  # entries take up to a half
         self._chunk_bytes = max(1, min(_CHUNK_BYTES, limits.max_transfer_bytes))

@@ -66,8 +66,8 @@ class ViewLog(Part):
     # Offering
 
     def offer(self, base: int, last: int) -> Offer | None:
-        """The offer for our entries after `base`, up to `last`; None if we keep no effects."""
-        if not self.state.keeps_effects:
+        """The offer for our entries after `base`, up to `last`; None if we keep no effects, or withhold them."""
+        if not self.state.keeps_effects or self._effects.is_withheld():
             return None
         return self._effects.offer(base + 1, max(base, min(last, self.state.effects.stored.offered_until)))
 
