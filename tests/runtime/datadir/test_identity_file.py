@@ -65,6 +65,13 @@ def test_a_new_file_system_is_an_empty_directory(tmp_path: Path) -> None:
     assert identity.first is None
 
 
+def test_a_replica_that_has_only_read_its_keyring_starts_again_as_new(tmp_path: Path) -> None:
+    (tmp_path / "keyrings-seen").write_text("{}")
+    identity = IdentityFile(tmp_path, 1, 3)
+    identity.close()
+    assert identity.first is None
+
+
 class Units:
     """Three replicas that are always started by the same line."""
 

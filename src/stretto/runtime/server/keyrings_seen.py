@@ -13,16 +13,14 @@ import msgspec
 
 from stretto.core.atomic_write import replace_file
 from stretto.core.config import ClusterConfig
+from stretto.runtime.datadir.identity_file import KEYRINGS_SEEN
 from stretto.runtime.net.key_file import keys_of, reporting_keys
 from stretto.runtime.system.error_policy import Failures
 from stretto.security.keys import Keyring, Keys, Progress
 
-KEYRINGS_SEEN = "keyrings-seen"
-"""The name of the file. It is JSON, with the `Progress` of each keyring by its `cluster` in hexadecimal."""
-
 
 def _read(directory: Path) -> dict[str, Progress]:
-    """The records; none if the file is missing or damaged."""
+    """The `Progress` of each keyring by its `cluster` in hexadecimal; none if the file is missing or damaged."""
     try:
         return msgspec.json.decode((directory / KEYRINGS_SEEN).read_bytes(), type=dict[str, Progress])
     except OSError, msgspec.DecodeError, UnicodeDecodeError:
