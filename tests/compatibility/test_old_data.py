@@ -44,7 +44,7 @@ from stretto.cli.main import run
 from stretto.core.config import HistorySettings
 from stretto.redis.store import RedisStore
 from stretto.runtime.datadir import history
-from stretto.runtime.datadir.history import snapshots_in
+from stretto.runtime.datadir.history_layout import snapshots_in
 from stretto.runtime.local.cluster import LocalCluster, in_service
 from stretto.testing import read_backup
 from support.waiting import wait_for
@@ -289,7 +289,7 @@ def test_a_folded_history_keeps_the_names_of_its_keys(archive, tmp_path, capsys,
         kept = history.History(data, descriptor, HistorySettings())
         kept.code, kept.folds_edits = "later code", True
         while folded := kept._fold_one():
-            kept._remove(folded.path)
+            kept._files.remove(folded.path)
     finally:
         os.close(descriptor)
     assert len(snapshots_in(data)) < before

@@ -25,7 +25,7 @@ from stretto.replication.records import request_of
 from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.datadir.folding import end_log, ends_of, extend_log, is_continued, remove_superseded
-from stretto.runtime.datadir.history import UNFINISHED
+from stretto.runtime.datadir.history_layout import UNFINISHED
 from stretto.runtime.datadir.rewriting import Rewriter
 from stretto.services.codec import ServiceCodec
 from stretto.services.service import ServiceMachine

@@ -35,7 +35,7 @@ lazy from stretto.runtime.admin.metrics import ask, fetch_status, require_admin,
 lazy from stretto.runtime.datadir.disk import check_trust
 lazy from stretto.runtime.datadir.epoch_file import LastEpoch, read_epoch
 lazy from stretto.runtime.datadir.files import is_in_use
-lazy from stretto.runtime.datadir.history import lacks_cluster_id, last_copies_in, observed_cluster_id
+lazy from stretto.runtime.datadir.history_layout import lacks_cluster_id, last_copies_in, observed_cluster_id
 lazy from stretto.runtime.net.addresses import endpoint_of, member_endpoint
 lazy from stretto.storage.backup import BackupWriter, read_header, read_records, write
 lazy from stretto.storage.files import Corrupt

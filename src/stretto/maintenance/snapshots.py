@@ -21,7 +21,7 @@ from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.runtime.datadir.disk import check_trust
 from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
 from stretto.runtime.datadir.files import ReadOnlyDirectory, is_in_use
-from stretto.runtime.datadir.history import HISTORY, STAGING, number_of, observed_cluster_id, read_callers, snapshots_in
+from stretto.runtime.datadir.history_layout import HISTORY, STAGING, number_of, observed_cluster_id, read_callers, snapshots_in
 from stretto.storage.compressed import COMPRESSED, open_compressed
 from stretto.storage.contents import generation_of, is_data_file, read_beginning, segment_name
 from stretto.storage.files import Corrupt
