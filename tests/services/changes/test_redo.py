@@ -236,6 +236,16 @@ def test_only_the_first_effect_after_a_checkpoint_or_its_rollback_names_the_layo
     assert [effect.layout is not None for effect in named] == [True, False, True, False, False, True]
 
 
+def test_a_large_result_without_a_reference_is_ignored():
+    writer, kept = Writer(), []
+    writer.call(CALLS.encode("read", (1,)))
+    request = request_of(writer.sync()[-1])
+    writer.state.roll_back_to(2)
+    writer.state.on_large_result = lambda *pair: kept.append(pair)
+    writer.state.append(request, Effect((b"",), large=((b"", b"result"),)))
+    assert kept == []
+
+
 @pytest.mark.parametrize(
     "bad",
     [["gone", 1, 1], ["number", None, "text"], ["number", 1, 1], ["numbers", [0, 1], []], ["numbers", 1], ["members", 1, [1]], 7],
