@@ -173,6 +173,7 @@ def machines(network: Network, tmp_path: Path) -> Iterator[list[Machine]]:
             machine.stop(signal.SIGKILL)
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.parametrize("network", [5], indirect=True)
 def test_cluster_survives_its_whole_lifecycle(operator: Operator, machines: list[Machine]) -> None:

@@ -49,7 +49,7 @@ from stretto.runtime.local.cluster import LocalCluster, in_service
 from stretto.testing import read_backup
 from support.waiting import wait_for
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.grid(in_ci=None)]
 
 
 def recordings(*names):
@@ -108,6 +108,7 @@ def test_a_replica_that_was_behind_when_its_data_was_converted_copies_that_of_th
         cluster.stop()
 
 
+@pytest.mark.grid(in_ci=5)
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("commit", "protocol"),

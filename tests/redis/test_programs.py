@@ -84,6 +84,7 @@ def test_a_lock_is_never_held_twice(server: Server) -> None:
     assert (overlaps, turns) == ([], 80)
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_rq(server: Server) -> None:
     rq = pytest.importorskip("rq")
@@ -114,6 +115,7 @@ def test_celery(server: Server) -> None:
         assert chord(squares)(celery_tasks.total.s()).get(timeout=60) == sum(SQUARES[:10])
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_huey(server: Server) -> None:
     pytest.importorskip("huey")
@@ -124,6 +126,7 @@ def test_huey(server: Server) -> None:
         check(server, lambda: [result.get(blocking=True, timeout=60) for result in found])
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_dramatiq(server: Server) -> None:
     pytest.importorskip("dramatiq")
@@ -134,6 +137,7 @@ def test_dramatiq(server: Server) -> None:
         check(server, lambda: [message.get_result(block=True, timeout=60_000) for message in found])
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore::DeprecationWarning:arq")  # it calls redis-py in deprecated ways
 def test_arq(server: Server) -> None:
@@ -178,6 +182,7 @@ def test_limits(server: Server) -> None:
         assert [sum(each.result() for each in asking[kind]) for kind in kinds] == [100, 100]
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed: apt-get install redis-tools")
 def test_the_programs_of_redis_itself(server: Server) -> None:
@@ -199,6 +204,7 @@ def test_the_programs_of_redis_itself(server: Server) -> None:
     assert [int(number) for number in numbers] == list(range(1, 1_001))
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_project_of_django_with_celery(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """The project's only setting for the cluster is the URL."""

@@ -35,11 +35,21 @@ def add_implied_marks(items: list[pytest.Item]) -> None:
         sampled = [case for case in cases if case.get_closest_marker("sampled") and not case.get_closest_marker("thorough")]
         for case in sampled[1:]:
             case.add_marker("thorough")
-        if grid := cases[0].get_closest_marker("grid"):
-            kept = diverse([case.callspec.params for case in cases], grid.kwargs["in_ci"])
-            for index, case in enumerate(cases):
-                if index not in kept and not is_quick(case) and not _is_named_by_a_mutant(case):
-                    _leave_to_release(case)
+        for case in _tail(cases):
+            _leave_to_release(case)
+
+
+def _tail(cases: list[pytest.Item]) -> list[pytest.Item]:
+    """The cases of one function that CI leaves out. Only thorough ones are among them."""
+    thorough = [case for case in cases if case.get_closest_marker("thorough") and not case.get_closest_marker("release")]
+    if grid := cases[0].get_closest_marker("grid"):
+        count = grid.kwargs["in_ci"]
+    else:
+        count = 1 if cases[0].get_closest_marker("processes") else None
+    if count is None or len(thorough) <= count:
+        return []
+    kept = diverse([case.callspec.params for case in thorough], count)
+    return [case for index, case in enumerate(thorough) if index not in kept and not _is_named_by_a_mutant(case)]
 
 
 def is_quick(item: pytest.Item) -> bool:
@@ -52,7 +62,7 @@ def diverse(cases: list[dict[str, object]], count: int) -> set[int]:
     uses = defaultdict(int)
     values = [[(name, id(value)) for name, value in case.items()] for case in cases]
     left = list(range(len(cases)))
-    for _ in range(min(count, len(cases))):
+    for _ in range(count):
         best = min(left, key=lambda index: sum(uses[value] for value in values[index]))
         left.remove(best)
         for value in values[best]:
