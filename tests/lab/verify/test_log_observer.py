@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from hashlib import blake2b
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -306,6 +307,39 @@ def test_a_restarted_replica_that_lost_durable_state(change: Callable[[FakeRepli
     change(changed)
     with expect("lost state"):
         cluster.begin_again(0, changed, remembers=True)
+
+
+def leaving(replica: FakeReplica, view: int, *, needs_mark: bool = True) -> FakeReplica:
+    """A restart of `replica` that entered view 2 last, and tries `view` at once."""
+    changed: Any = copy_of(replica)
+    changed.view = view
+    changed.group = SimpleNamespace(n=3, view=view, last_normal_view=2, led_last_view=False)
+    changed.view_change = SimpleNamespace(view_log=SimpleNamespace(needs_mark=needs_mark))
+    return changed
+
+
+def test_a_restarted_replica_may_leave_its_view_for_a_mark_and_crash_before_the_sync() -> None:
+    cluster = grown()
+    previous = cluster.replicas[0]
+    cluster.begin_again(0, leaving(previous, 5), remembers=True)
+    cluster.begin_again(0, copy_of(previous), remembers=True)
+
+
+def test_a_synced_view_for_a_mark_must_not_be_forgotten() -> None:
+    cluster = grown()
+    previous = cluster.replicas[0]
+    cluster.begin_again(0, leaving(previous, 5), remembers=True)
+    cluster.observer.after_step(0)
+    with expect("lost state"):
+        cluster.begin_again(0, copy_of(previous), remembers=True)
+
+
+@pytest.mark.parametrize(("promised", "view", "needs_mark"), [(2, 5, False), (2, 4, True), (2, 8, True), (3, 5, True), (8, 5, True)])
+def test_a_mark_excuses_no_other_view_and_no_forgotten_promise(promised: int, view: int, needs_mark: bool) -> None:
+    cluster = grown()
+    cluster.step(0, lambda replica: setattr(replica, "view", promised))
+    with expect("lost state"):
+        cluster.begin_again(0, leaving(cluster.replicas[0], view, needs_mark=needs_mark), remembers=True)
 
 
 def test_views_do_not_go_down_in_the_next_incarnation() -> None:
