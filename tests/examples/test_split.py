@@ -156,6 +156,7 @@ def test_paused_mover_harms_no_later_move(world, step, other_step):
     world.check_home("c")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", range(FREEZE_STEP + 1, STEPS - 1))
 def test_only_the_dead_movers_slot_is_frozen(world, step):
     world.kill_mover("b", step)

@@ -45,6 +45,7 @@ def test_data_centre(design: Design) -> None:
     assert (verdict.checked, verdict.violations) == (2560, [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("design", ALL, ids=lambda d: f"{d.name}-{d.merge}")
 def test_rules_are_correct_after_random_failures_and_unreachable_members_are_reported(design: Design) -> None:
     dice = random.Random(3)
@@ -190,6 +191,7 @@ def as_sets(table: dict[str, tuple[Rule, ...]]) -> dict[str, set[Rule]]:
     return {switch: set(entries) for switch, entries in table.items()}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("design", ALL, ids=lambda d: f"{d.name}-{d.merge}")
 def test_a_difference_turns_the_old_table_into_the_new_one(design: Design) -> None:
     topology = fat_tree(4)

@@ -83,7 +83,7 @@ ENDS = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", list(ENDS))
 def test_the_outcome_is_independent_of_reply_order(name: str) -> None:
     n, replies, done = ENDS[name]
@@ -112,6 +112,7 @@ GOOD, WRONG = b"1", b"2"
 FAILED, FAILED_TOO = (FAILURE + encode((UNCOMPARED_FAILURE, text)) for text in ("text", "text of another Python"))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("result", "done"), [(GOOD, True), (WRONG, False)])
 def test_equal_logs_are_not_enough_without_equal_results(result: bytes, done: bool) -> None:
     replies = [(0, 0, LEADERS, SPECULATIVE, GOOD), (1, 0, OTHER, SPECULATIVE, GOOD), (1, 0, LEADERS, SPECULATIVE, GOOD)]
@@ -124,6 +125,7 @@ def test_texts_of_failures_may_differ() -> None:
     assert {is_done(3, order) for order in orders(replies)} == {True}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("others", "is_said"),
     [

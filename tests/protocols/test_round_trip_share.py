@@ -96,6 +96,7 @@ def test_share_is_true_while_clients_fall_back_to_unicast(took_one_round_trip, m
     assert reported == pytest.approx(mean(took_one_round_trip), abs=0.05)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("replying", list(permutations(range(3))))
 @pytest.mark.parametrize("callers", [(0, 1), (0, 0)], ids=["two clients", "one client"])
 def test_both_requests_of_a_crossed_pair_are_delayed(took_one_round_trip, callers, replying):

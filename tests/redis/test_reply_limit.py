@@ -127,6 +127,7 @@ def test_transaction_with_an_oversized_reply_changes_nothing(reads):
     store.assert_refuses(lambda: store.transact("SET a 1", "PUBLISH channel text", *reads))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_script_with_an_oversized_reply_changes_nothing(name):
     store = Store()
@@ -199,6 +200,7 @@ def test_only_the_oversized_command_of_a_pipeline_fails(client):
     ]
 
 
+@pytest.mark.thorough
 def test_reply_of_the_gateway_has_a_limit(server):
     with closing(Connection(server.port)) as connection:
         for command in ("CLIENT SETNAME " + "n" * (1 << 20), "MULTI", *["CLIENT GETNAME"] * 40, "PING", "EXEC"):

@@ -92,6 +92,7 @@ def copy(stage):
     return records
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_recovering_replica_takes_nothing_of_a_previous_cluster(name):
     stage = cluster(name, checkpoint_operations=4)

@@ -138,6 +138,7 @@ def result_of(service):
     return ServiceCodec(service).decode("get", reply_of(service))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("record", "exact", "larger"), RECORDS.values(), ids=RECORDS)
 def test_a_result_has_only_the_declared_fields(record, exact, larger):
     for annotation, hold in places_of(record):

@@ -100,6 +100,7 @@ def test_order_survives_a_call_and_a_restart_only_with_the_option(declared, valu
         assert (repr(found) == repr(value)) is ordered
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ordered", [True, False])
 @pytest.mark.parametrize(("declared", "value"), VALUES)
 def test_upgrade_that_changes_the_option_leaves_canonical_bytes(declared, value, ordered):

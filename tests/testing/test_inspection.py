@@ -134,6 +134,7 @@ def test_replica_reports_a_changed_object_from_then_on(code, name):
     assert machine.mutable_attributes == machine.mutable_attributes == [name]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "arguments", "text"),
     [

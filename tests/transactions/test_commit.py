@@ -53,6 +53,7 @@ def test_a_client_may_die_at_each_step() -> None:
     assert steps >= 9
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("fate", ["never done", "done", "done later", "done at the end"])
 def test_each_call_may_get_no_reply(fate: str) -> None:
     """The outcome reported to the client is still correct."""

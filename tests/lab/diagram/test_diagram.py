@@ -58,6 +58,7 @@ def test_each_copy_of_a_message_is_lost_or_arrives_in_a_later_row():
             assert row_of[arrival] > row_of[each.sender]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", catalog.protocol_names())
 def test_diagram_leaves_the_trace_unchanged(protocol, tmp_path):
     command = [*SHORT, "--protocol", protocol, "--trace"]

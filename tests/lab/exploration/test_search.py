@@ -154,6 +154,7 @@ def test_the_reductions_lose_nothing_that_is_checked(definition: ProtocolDefinit
     assert reduced.states < whole.states
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("replica", "bounds", "kind"),
     [

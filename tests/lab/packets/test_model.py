@@ -169,6 +169,7 @@ def test_the_seed_determines_the_whole_run() -> None:
     assert times[0] == times[1] != times[2]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bursts", ["poisson", "onoff"])
 @pytest.mark.parametrize("load", [0.1, 0.8])
 def test_background_traffic_has_the_requested_load(bursts: Literal["poisson", "onoff"], load: float) -> None:

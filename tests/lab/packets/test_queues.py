@@ -80,6 +80,7 @@ def poisson(rng: np.random.Generator, rate: float, n: int) -> Times:
     return np.cumsum(rng.exponential(1e6 / rate, n)).astype(np.int64)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("load", [0.3, 0.6, 0.8])
 @pytest.mark.parametrize("law", ["exponential", "constant", "two sizes"])
 def test_mean_wait_is_that_of_pollaczek_and_khinchine(load: float, law: str) -> None:

@@ -37,6 +37,7 @@ def test_every_simulated_degradation_is_implemented() -> None:
     assert set(BEGIN) == set(possible_degradations(simulated=True))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", [name for name in BEGIN if name != "deaf_to_clients"])
 def test_every_call_completes_under_degradation(name: str) -> None:
     result, records = run(name, durability="disk")

@@ -61,6 +61,7 @@ def test_a_stale_read() -> None:
     assert "'2'" in texts, "the state after the second"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 def test_every_failure_can_be_drawn(seed: int) -> None:
     machine = ServiceMachine(KeyValueStore)

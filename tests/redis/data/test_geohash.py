@@ -26,6 +26,7 @@ def filled(random, centre, spread, count):
     return store
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("centre", CENTRES)
 @pytest.mark.parametrize("spread", [3, *(pytest.param(spread, marks=pytest.mark.thorough) for spread in (0.00002, 170))])
 def test_nearest_search_is_a_prefix_of_the_full_search(monkeypatch, centre, spread):

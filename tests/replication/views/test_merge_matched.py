@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -101,6 +102,7 @@ def last_views(draw: st.DrawFn) -> LastView:
     return LastView(quorums, votes, log[:start], log[:fast])
 
 
+@pytest.mark.thorough
 @settings(max_examples=400)
 @given(last_views(), st.data())
 def test_completed_operations_survive_any_majority(view: LastView, data: st.DataObject) -> None:

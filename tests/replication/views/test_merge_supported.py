@@ -102,6 +102,7 @@ def last_views(draw: st.DrawFn) -> tuple[Quorums, list[DoViewChange], list[Reque
     return quorums, votes, start, completed
 
 
+@pytest.mark.thorough
 @settings(max_examples=400)
 @given(last_views(), st.data())
 def test_operations_that_may_have_completed_survive_any_majority(

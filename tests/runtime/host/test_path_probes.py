@@ -50,6 +50,7 @@ def test_lost_probe_does_not_lower_the_path_limit() -> None:
         carried(path, 16_384, 2)
 
 
+@pytest.mark.thorough
 @given(st.binary(max_size=100), st.integers(0, 200))
 def test_invalid_probe_decodes_to_none(noise: bytes, place: int) -> None:
     assert probe_in(frame_of(PROBE, 512)) == PROBE

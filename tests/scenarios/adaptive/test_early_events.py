@@ -58,6 +58,7 @@ def zones(monkeypatch):
     monkeypatch.setattr(PathChoice, "spans_zones", True)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("first", "second"), [(Prepare, Heartbeat), (Heartbeat, Prepare)])
 def test_a_follower_sends_an_event_once_it_and_the_leader_have_stored_the_entry(first, second):
     """A Prepare leaves before the leader's sync, so it proves nothing alone."""

@@ -27,6 +27,7 @@ def session_of(flight: InFlight) -> int:
     return cast(Request, flight.message).session
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_call_to_a_previous_cluster_fails_with_a_reset_and_the_next_works(name: str) -> None:
     stage = Stage(catalog.protocol(name), 3, NullMachine)
@@ -44,6 +45,7 @@ def test_a_call_to_a_previous_cluster_fails_with_a_reset_and_the_next_works(name
     assert all(b"lost" not in executed(replica) for replica in stage.replicas)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("has_written", [True, False])
 def test_a_client_that_reads_again_in_another_cluster_is_told(name, has_written):

@@ -22,6 +22,7 @@ def call_in_a_loop(cluster):
     return answered_ns
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
 @pytest.mark.parametrize("down_s", [2, 4, 12])
 def test_a_request_that_is_lost_after_an_outage_is_soon_sent_again(name, down_s, monkeypatch):

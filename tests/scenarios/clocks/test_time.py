@@ -17,6 +17,7 @@ def about(seconds):
     return pytest.approx(seconds, abs=0.2)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("step_s", [HOUR_S, -HOUR_S])
 def test_clocks_that_are_set_move_the_time_by_a_twentieth(name, step_s):
@@ -97,6 +98,7 @@ def test_a_follower_whose_virtual_machine_was_paused_misleads_no_client():
     assert cluster.ahead_s() == about(0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("pauses_s", [[8], [0.07] * 10], ids=["long", "short"])
 def test_a_client_whose_virtual_machine_was_paused_asks_before_it_stamps(name, pauses_s):
@@ -193,6 +195,7 @@ def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it
     assert cluster.ahead_s() == about(behind_s - 0.1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("away", [1, 2])
 @pytest.mark.parametrize(("step_s", "own_step_s", "max_lost_s"), [(-HOUR_S, -HOUR_S, 3.2), (-HOUR_S, 0, 3.2), (0, 0, 0.2)])
 def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, own_step_s, max_lost_s):
@@ -296,6 +299,7 @@ def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_
         cluster.run(1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["multipaxos", "adaptive"])
 @pytest.mark.parametrize("idle_s", [0, 20])
 def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_not_count_later(name, idle_s):
@@ -341,6 +345,7 @@ def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_cl
     assert cluster.ahead_s() < before_s + 0.2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("n", [1, 3])
 @pytest.mark.parametrize("is_set_right", [True, False])
@@ -356,6 +361,7 @@ def test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease(n
     assert cluster.gain_s(holder=1, rival=0) < 0.3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_client_whose_boot_clock_jumps_ends_no_lease(name):
     cluster = Cluster(name)
@@ -364,6 +370,7 @@ def test_a_client_whose_boot_clock_jumps_ends_no_lease(name):
     assert cluster.gain_s(holder=1, rival=0) < 0.3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_client_that_ran_before_all_replicas_went_on_from_the_log_ends_no_lease(name):
     cluster = Cluster(name, durability="disk")
@@ -424,6 +431,7 @@ class Dated(Service):
         return self.upgraded_ns.value
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
     def upgraded_s():
@@ -472,6 +480,7 @@ def test_a_call_that_one_replica_has_kept_from_a_previous_time_does_not_bring_th
     assert cluster.ahead_s(1) <= behind_s + 0.2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(("step_s", "idle_s"), [(-HOUR_S, 0), (0, 1)], ids=["clocks behind the log", "log behind the call"])
 def test_a_call_goes_on_at_once_after_a_power_cut(step_s, idle_s, seed):

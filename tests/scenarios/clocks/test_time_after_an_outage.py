@@ -144,6 +144,7 @@ CASES = product(["adaptive", "speculative", "multipaxos", "fastpaxos"], [3, 5], 
 QUICK = ("adaptive", 3, "a witness", "before"), ("adaptive", 5, "another", "before"), ("multipaxos", 3, "a witness", "after")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("name", "n", "leads", "arrives"), all_if_thorough(CASES, *QUICK))
 def test_replicas_that_were_away_let_no_timestamp_from_before_the_time_went_back_into_the_log(name, n, leads, arrives, monkeypatch):
     """The request reaches them before or after they take part in a view again. They hear of the present time only later."""

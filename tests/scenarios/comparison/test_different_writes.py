@@ -157,6 +157,7 @@ def test_the_first_differing_call_is_found_in_several_rounds(sources, monkeypatc
     assert f"a call of pay at position {cluster.replicas[0].state.log.last - 10}." in cluster.stopped[2]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("third", "loser"), [(EDITED, 0), (SHOP, 2)], ids=["rollout", "rollback"])
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 def test_without_a_majority_calls_complete_and_the_third_replica_decides(sources, protocol, third, loser):
@@ -171,6 +172,7 @@ def test_without_a_majority_calls_complete_and_the_third_replica_decides(sources
     assert [*cluster.stopped] == [loser]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("restarted", [0, 1])
 @pytest.mark.parametrize(("source", "surcharge"), [(EDITED, 0), (SHOP, 999)], ids=["edit", "data file"])
 def test_no_restart_copies_outvoted_data(sources, source, surcharge, restarted):
@@ -247,6 +249,7 @@ def with_stored_verdict(sources):
     return cluster
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("end", [Cluster.stop, Cluster.crash], ids=["stop", "crash"])
 def test_the_verdict_outlasts_a_restart_of_all(sources, end):
     cluster = with_stored_verdict(sources)
@@ -546,6 +549,7 @@ RENAMED = SHOP.replace("class App", "class Store") + "App = Store\n"
 WITH_CELL = SHOP.replace("Payment]()", "Payment]()\n        self.visits = stretto.Cell[int](7)")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", [COMMENTED, RENAMED, WITH_CELL], ids=["comment", "renamed class", "added cell"])
 def test_after_a_crash_a_harmless_edit_starts_without_a_warning(sources, source):
     cluster = Cluster(sources)

@@ -80,6 +80,7 @@ def test_a_replica_that_stops_blames_no_operation_whose_results_are_equal():
     assert "at the latest: the operation is not known." in replica.outcomes._reason(2, {0: 7, 1: 8, 2: 8}, 8)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("odd", [0, 1, 2])
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_diverged_replica_is_outvoted_and_stops(name: str, odd: int) -> None:
@@ -96,6 +97,7 @@ def test_a_diverged_replica_is_outvoted_and_stops(name: str, odd: int) -> None:
     assert "missed an upgrade" in reason
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_nobody_stops_without_a_majority(name: str) -> None:
     """Two of three are left, and they differ: either may be right. No client is answered by one of them, and both go on running."""
@@ -357,6 +359,7 @@ def test_the_first_difference_is_found_in_a_long_log(before_last: int) -> None:
     assert "wrong at first" not in stopped(stage)[2]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["start", "opening", "call"])
 def test_a_replica_that_does_not_know_its_own_outcome_does_not_judge(name: str) -> None:
     """The others differ at a position of which it has dropped the entry, or which has no operation."""

@@ -75,6 +75,7 @@ def test_a_view_change_during_the_burst_ends(megabytes_a_second):
     burst.wait(5_000 * MS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "fastpaxos"])
 def test_a_request_may_be_larger_than_the_bound_on_uncommitted_bytes(name):
     burst = Burst(name, 100)

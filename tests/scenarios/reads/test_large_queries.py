@@ -66,6 +66,7 @@ class Cluster(Stage):
         return self.replicas[0].state.log.last - self.entries
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("order", [(QueryReply, ResultReply), (ResultReply, QueryReply)], ids=["quorum first", "result first"])
 def test_a_large_read_takes_one_round_trip_and_its_bytes_travel_once(name, order):

@@ -101,6 +101,7 @@ def test_a_large_result_is_sent_by_one_replica(name: str) -> None:
         assert replica.metrics()["large_result_bytes"] > 100_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_result_that_is_too_large_is_refused_and_nothing_has_changed(name: str) -> None:
     cluster = Cluster(name, max_result_bytes=5_000)
@@ -131,6 +132,7 @@ def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: 
     assert cluster.call("count") == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.replication.clients.session_client.SessionClient.initial_calls", 100)
@@ -231,6 +233,7 @@ def test_results_are_kept_within_a_number_of_bytes() -> None:
     assert all(replica.metrics()["large_result_bytes"] <= 40_000_000 for replica in cluster.replicas)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize(("calls", "answered"), [(10, 10), (20, 16)])
 def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkeypatch, name, calls, answered):
@@ -295,6 +298,7 @@ def with_unfetched_result(name: str) -> tuple[Stage, int]:
     return stage, handle
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "unreplicated"])
 @pytest.mark.parametrize("end", ["stop", "crash", "crash after a checkpoint"])
 def test_a_large_result_outlasts_a_restart_of_all_replicas(name: str, end: str) -> None:

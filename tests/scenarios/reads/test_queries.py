@@ -142,6 +142,7 @@ def test_a_large_result_needs_no_log_entry() -> None:
     assert cluster.last == before
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 @pytest.mark.parametrize("lagging", [0, 1, 2])
 def test_a_replica_that_lacks_a_completed_operation_answers_nobody_alone(name: str, lagging: int) -> None:

@@ -54,6 +54,7 @@ class WithSession(Cluster):
         return record and record.value, entries
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_only_the_first_read_after_an_expiry_takes_a_log_entry(name):
     cluster = WithSession(name)

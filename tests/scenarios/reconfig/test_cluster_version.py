@@ -71,6 +71,7 @@ def configured(*cluster_versions):
     return state
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("name", "durable"), [*((name, True) for name in protocol_names()), ("adaptive", False)])
 def test_new_rules_apply_from_the_rise_on_and_survive_restarts(name, durable):
     cluster = Cluster(name, durable=durable)

@@ -178,6 +178,7 @@ def test_a_cluster_grows_though_a_member_is_down_and_the_leader_changes_while_ne
     assert cluster.values() == VALUES
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("durable", "observers_write"), [(False, False), (True, True), (True, False)])
 def test_new_members_keep_their_state_and_go_on_without_the_first(durable, observers_write):
     cluster = Growing(1, durable=durable)

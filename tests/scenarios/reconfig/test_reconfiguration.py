@@ -142,6 +142,7 @@ def test_a_change_is_abandoned_if_a_required_member_dies(name: str, lost: int) -
     assert CODEC.decode("get", cast(bytes, epochs.last.results[handle])) == b"1"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("is_carried", [False, True])
 def test_a_change_is_not_given_up_if_it_may_have_happened(name: str, is_carried: bool) -> None:
@@ -413,6 +414,7 @@ def test_a_replica_that_lost_its_data_and_ended_before_it_had_recovered_recovers
     assert {type(flight.message) for flight in stage.waiting(source=1)} == {GetIncarnations}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("checkpoint_operations", [4, 1_000])
 @pytest.mark.parametrize("rescues", [False, True])
 def test_only_a_rescue_copies_a_member_that_counts_as_lost(rescues: bool, checkpoint_operations: int) -> None:
@@ -477,6 +479,7 @@ def test_an_epoch_does_not_end_before_enough_members_that_stay_have_its_end() ->
     assert were_sealed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("unheard", [(), (0,), (1,), (2,), (1, 2)], ids=str)
 def test_a_leader_that_dies_during_a_change_holds_no_call_up(name: str, unheard: tuple[int, ...]) -> None:

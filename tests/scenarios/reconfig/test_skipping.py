@@ -114,6 +114,7 @@ def test_an_operation_is_interrupted_on_the_slow_path():
     assert cluster.call(b"b") == (b"a", b"b")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", EVERY)
 @pytest.mark.parametrize("hears", [True, False])
 def test_calls_batched_with_a_skipped_operation_continue_in_order(name: str, hears: bool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -199,6 +200,7 @@ def test_a_late_copy_gets_the_same_reply_also_after_restarts(name: str, durable:
     assert cluster.operations() == (b"a", b"b0", b"b1", b"b2", b"b3", b"b4")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", REPLICATED)
 def test_the_next_leader_skips_it_if_the_first_one_dies(name: str) -> None:
     """All have heard what the operator wants; the first leader dies before it has started a view with that."""

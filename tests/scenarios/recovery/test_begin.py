@@ -46,6 +46,7 @@ def without(address):
     return lambda flight: address not in (flight.source, flight.destination)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize(("protocol", "n"), [(ADAPTIVE, 1), (ADAPTIVE, 3), (ADAPTIVE, 5), (UNREPLICATED, 1)])
 def test_replicas_wait_until_an_operator_begins(protocol, n, durable):

@@ -507,6 +507,7 @@ def test_a_long_startup_wait_is_reported() -> None:
     assert waiting == [(1, "lost state"), (2, "bootstrapping")] * 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("checkpoint_operations", [4, 100])
 def test_a_bootstrap_with_a_backup_begins_with_its_state(durable: bool, checkpoint_operations: int) -> None:

@@ -143,6 +143,7 @@ def test_a_view_and_the_log_it_starts_with_are_persisted_together() -> None:
     assert operations(r2, r2.state.log.last) == [b"b"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
 def test_a_replica_without_a_disk_persists_nothing(name: str) -> None:
     """Its host has no place for it."""

@@ -142,6 +142,7 @@ def test_replicas_with_amnesia_do_not_overwrite_committed_entries(later_view: bo
     assert operations(copies.replicas[2], 3)[:3] == [b"a", b"b", b"c"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
 def test_lag_is_not_mistaken_for_amnesia(name: str) -> None:
     copies = Copies(name)

@@ -97,7 +97,7 @@ def check_two_edits(sources, source, edited):
 
 
 @pytest.mark.grid(in_ci=30)
-@pytest.mark.sampled
+@pytest.mark.thorough
 @pytest.mark.parametrize(("kind", "edit"), [(kind, edit) for kind in KINDS for edit in edits_of(kind)])
 def test_replicas_are_equal_after_a_safe_edit_and_after_a_second_one(sources, kind, edit):
     check_two_edits(sources, source_of(kind), edits_of(kind)[edit])
@@ -238,6 +238,7 @@ def test_restored_backup_gets_the_added_field(sources):
     assert cluster.ask("take", 1) == NEW_ROW
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("upgrade", "version"), [("pass", 2), ("raise ValueError", 1)])
 def test_backup_from_before_an_edit_is_upgraded_before_the_first_call(sources, monkeypatch, upgrade, version):
     """One replica stays silent. Only a cluster's first configuration may raise the version without it."""
@@ -287,6 +288,7 @@ def stopped_cluster(sources, source, cluster_version=5):
     return cluster
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["dataclass", "frozen dataclass", "typed dict"])
 def test_default_of_the_wrong_type_is_allowed_if_it_is_not_stored(sources, kind):
     source, edited = with_unfit_default(kind)
@@ -333,6 +335,7 @@ def test_wider_type_recovers_the_records_that_an_earlier_release_made_unreadable
     cluster.assert_equal()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("kind", "upgrade", "cluster_version", "version"),
     [

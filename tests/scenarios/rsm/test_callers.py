@@ -46,7 +46,7 @@ def sessions_of(replica):
     return {record.opening.client: record.opening.caller for record in replica.state.sessions.records.values()}
 
 
-@pytest.mark.sampled
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_each_key_has_its_name_and_its_methods_without_a_rollback(protocol):
     world = begun(protocol)

@@ -360,6 +360,7 @@ def test_over_a_slow_link_few_chunks_are_sent_twice() -> None:
     assert len(sent) <= len(set(sent)) + 6  # those by which it learned how slow the link is
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("change", ["data", "checksum", "hash"])
 def test_a_checkpoint_with_a_wrong_chunk_is_not_installed(change: str) -> None:
     stage, r2 = lagging()

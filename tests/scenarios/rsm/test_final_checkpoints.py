@@ -38,6 +38,7 @@ def stop_and_start(stage, is_killed=False):
         stage.restart(index)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", protocol_names())
 def test_an_idle_cluster_keeps_its_state_and_events_without_replaying_calls(name):
     stage, client = cluster(name)
@@ -52,6 +53,7 @@ def test_an_idle_cluster_keeps_its_state_and_events_without_replaying_calls(name
     assert order(stage, client) == 4
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "nopaxos"])
 def test_an_answered_call_that_is_not_committed_survives_the_stop(name, is_killed):

@@ -98,6 +98,7 @@ def test_a_sequencer_that_is_lost_during_quiescence_is_replaced():
     assert {replica.session.sequencer for replica in stage.replicas} == {1}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("lost", [0, 1], ids=["offers", "answers"])
 def test_lost_offers_and_replies_change_no_view(name, lost):
@@ -124,6 +125,7 @@ def test_a_sequencer_is_woken_again_if_the_first_attempt_is_lost():
     assert views(stage) == {0}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_member_that_cannot_quiesce_keeps_the_leader_awake(name):
     def keep(flight):
@@ -355,6 +357,7 @@ def test_a_leader_that_wakes_does_not_take_quiescence_for_silence_of_its_followe
     assert stage.replicas[0].detector.hears_majority()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("away", [0, 2], ids=["leader", "follower"])
 def test_only_a_replica_that_is_cut_off_says_so(name, away):

@@ -155,6 +155,7 @@ def counting(monkeypatch: pytest.MonkeyPatch) -> tuple[list[int], list[int]]:
     return counts, joined
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_leader_that_hears_no_multicast_joins_the_group_again_and_lets_another_lead(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     counts, joined = counting(monkeypatch)

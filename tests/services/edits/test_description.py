@@ -95,6 +95,7 @@ def test_a_description_holds_no_secret_but_notices_another(sources):
     assert described(sources.load(SHOP.replace("hunter1", "hunter9"))) != description
 
 
+@pytest.mark.thorough
 def test_a_replica_describes_the_files_of_its_start(sources, monkeypatch):
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
     expected = described(sources.load(SHOP))

@@ -96,6 +96,7 @@ NEXT_VERSION = "    errors =", "    version = 2\n    errors ="
 STRUCT = "@dataclasses.dataclass\nclass Order:", "class Order(msgspec.Struct):"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "edit",
     [
@@ -118,6 +119,7 @@ def test_a_harmless_edit_has_no_finding(judged, edit):
     assert judged(*edit) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("edit", "harm", "text"),
     [
@@ -163,6 +165,7 @@ def test_a_harmful_edit_is_refused_without_any_data(judged, edit, harm, text):
     assert harm.needs in unmet_needs(findings)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("edit", "harm"),
     [
@@ -185,6 +188,7 @@ def test_all_findings_are_named_and_each_consent_covers_only_its_own(judged):
     assert unmet_needs(findings, [Needs.CONSENT_TO_BREAK]) == {Needs.CONSENT_TO_LOSS}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("narrow", "wide"),
     [
@@ -279,6 +283,7 @@ def upgrade(version, *lines):
 LOOP = "for order in self.orders.values():"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("before", "version", "lines", "expected"),
     [
@@ -319,6 +324,7 @@ def test_an_upgrade_without_a_version_would_never_run(judged):
     assert harms(judged("    errors =", upgrade(1, "first(self)") + "    errors =")) == {Harm.SKIPPED}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("call", ["super().upgrade(old)", "Base.upgrade(self, old)"])
 @pytest.mark.parametrize(("step", "expected"), [("first(self)", {Harm.REPEATED}), ("if old < 2: first(self)", set())])
 def test_the_statements_of_a_base_class_count(judged, call, step, expected):
@@ -326,6 +332,7 @@ def test_the_statements_of_a_base_class_count(judged, call, step, expected):
     assert harms(judged("    pass\n", upgrade(3, call), source=source, active=2)) == expected
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("line", "expected"), [("first(self, old)", {Harm.REPEATED}), ("second(self, old)", set())])
 def test_a_copied_class_takes_its_upgrade_along(judged, line, expected):
     def successor(version, line):

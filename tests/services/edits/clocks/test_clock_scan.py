@@ -82,6 +82,7 @@ def test_a_clock_in_a_query_is_a_defect_that_excuses_no_different_writes(sources
     assert clock_scan.clock_warnings(instance) == ()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "named"),
     [
@@ -235,6 +236,7 @@ def test_spans_metrics_and_unread_variables_are_ignored(sources, body):
     assert clock_warnings(sources.load(OBSERVED + indent(body, " " * 8))) == ()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "body",
     [

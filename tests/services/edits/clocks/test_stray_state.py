@@ -63,6 +63,7 @@ def scan(sources, body, helper=""):
     return [*_Scanner(ServiceInstance(load(sources, body, helper))).findings()]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "named"),
     [
@@ -104,6 +105,7 @@ def test_a_variable_that_calls_change_and_read_is_named(sources, body, named):
     assert defect.startswith(f"{named} is changed at edited_app.py:")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "body",
     [
