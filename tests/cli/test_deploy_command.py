@@ -17,6 +17,7 @@ from stretto.cli import deploy
 from stretto.cli.main import run
 from stretto.client.connection import BaseConnection
 from stretto.core.errors import ClusterUnavailable
+from stretto.maintenance.backup import make_backup
 from stretto.runtime.admin.deployment import inspect_replica
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.local.cluster import LocalCluster
@@ -357,20 +358,25 @@ def test_an_updated_library_is_deployed_with_unchanged_code(project, tmp_path_fa
     assert (project.run("call place rum"), project.run("call fees")) == ("30", "[2, 30]")
 
 
-def test_a_disk_without_space_for_the_final_checkpoint_refuses_the_deployment(small_disks, project):
+def test_a_disk_without_space_for_the_final_checkpoint_refuses_the_deployment(project, monkeypatch):
+    monkeypatch.setattr("stretto.maintenance.deploy_checks.make_backup", lambda *arguments: (1 << 60, make_backup(*arguments)[1]))
+    project.start()
+    project.run("call place tea")
+    assert "fits the data" in project.deploy(SHOP, "--check")
+    for options in ("--check", ""):
+        assert "the disk of replica 0 has space for a final checkpoint of" in project.deploy(DEARER, options, status=1)
+    assert project.run("call place rum") == "1"
+
+
+def test_the_ballast_has_space_for_a_deployment_after_short_calls_that_store_much(small_disks, project):
     disk = small_disks("replica-0.data", 20)
     project.start()
     project.deploy(BULKY)
     project.run("call place tea")
     fill(disk)
-    assert "fits the data" in project.deploy(BULKY, "--check")
-    dearer = BULKY.replace('"1"', '"20"')
-    for options in ("--check", ""):
-        assert "the disk of replica 0 has space for a final checkpoint of" in project.deploy(dearer, options, status=1)
-    assert project.run("call place rum") == "1"
+    project.deploy(BULKY.replace('"1"', '"20"'))
     (disk / "filler").unlink()
-    project.deploy(dearer)
-    assert (project.run("call place gin"), project.run("call fees")) == ("20", "[1, 1, 20]")
+    assert (project.run("call place gin"), project.run("call fees")) == ("20", "[1, 20]")
 
 
 @pytest.mark.parametrize(
@@ -436,7 +442,7 @@ def test_after_a_late_failure_of_upgrade_the_old_files_bring_the_cluster_back(pr
     assert "a version never falls" in project.deploy(SHOP, status=1)
 
 
-def test_a_replica_that_was_down_exits_with_the_old_files_and_repairs_itself_with_the_new(project, start_python):
+def test_a_replica_that_was_down_exits_with_the_old_files_and_keeps_its_data_with_the_new(project, start_python):
     project.start("")
     for _ in range(2):  # a call's outcome reaches the disk with the next call
         project.run("call place tea")
@@ -450,7 +456,7 @@ def test_a_replica_that_was_down_exits_with_the_old_files_and_repairs_itself_wit
     assert replica.returncode == 1
     project.edit(DEARER)
     project.run("cluster up")
-    assert "damaged data set aside" in Path("replica-2.log").read_text()
+    assert "damaged data set aside" not in Path("replica-2.log").read_text()
     project.kill(0)
     assert (project.run("call place rum"), project.run("call fees")) == ("20", "[1, 1, 20]")
 

@@ -183,7 +183,7 @@ class Edit:
                 )
 
     def _judge_disks(self, size_bytes: int) -> None:
-        """Without a final checkpoint, the new code would refuse the log. The ballast may be too small: short calls can store much."""
+        """Each replica writes a final checkpoint before it restarts. The ballast has space for that only if the disk can preallocate."""
         for index, (_, inspection) in self._running.items():
             if size_bytes > inspection.max_checkpoint_bytes:
                 raise Refused(
