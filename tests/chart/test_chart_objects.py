@@ -102,6 +102,7 @@ def upgrade_with_hook(api, directory, phase, *options):
         return upgrade.result()
 
 
+@pytest.mark.release
 def test_the_hook_precedes_the_stop_and_does_not_block_a_cluster_that_is_down(api, tmp_path):
     def make_ready(count):
         set_status(api, f"orders-{count - 1}", phase="Running", conditions=[{"type": "Ready", "status": "True"}])

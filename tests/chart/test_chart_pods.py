@@ -193,6 +193,7 @@ def restore_into_a_smaller_release(release):
     assert release.pods[0].execute("stretto", "kv", "get", "greeting").strip() == "hello"
 
 
+@pytest.mark.release
 def test_state_survives_restarts_and_no_restart_begins_an_empty_cluster(release):
     start_for_the_first_time(release)
     rewind_a_copy(release)

@@ -156,6 +156,7 @@ def test_all_restart_before_any_has_entered_the_new_epoch(deployment, members, v
     assert deployment.add(1) == 8
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.parametrize(("durability", "keys"), [("disk", True), ("memory", False)])
 def test_grown_cluster_is_restored_with_its_file(deployment, durability, keys):

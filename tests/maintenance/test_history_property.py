@@ -276,6 +276,7 @@ def check_run(name, kind, seed, root, seen):
     assert acknowledged.keys() <= accounted
 
 
+@pytest.mark.grid(in_ci=1)
 @pytest.mark.thorough
 @pytest.mark.parametrize(("name", "kind"), [("adaptive", "crashes"), ("adaptive", "members"), ("speculative", "crashes")])
 def test_each_acknowledged_call_is_listed_once_or_in_a_gap_and_each_rewind_is_exact(name, kind, tmp_path):

@@ -116,6 +116,7 @@ def contents(client: redis.Redis) -> dict[bytes, object]:
     return found
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.thorough
 def test_everything_comes_into_the_cluster_and_back(cluster: Server, real: redis.Redis) -> None:

@@ -102,6 +102,7 @@ def test_rq(server: Server) -> None:
         check(server, results)
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_celery(server: Server) -> None:
     pytest.importorskip("celery")

@@ -363,6 +363,7 @@ def test_the_state_is_read_in_chunks_while_it_changes() -> None:
         assert other.snapshot() == then, "values undo their changes in their new place, too"
 
 
+@pytest.mark.grid(in_ci=4)
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["string", "hash", "list", "set", "sorted set", "stream"])
 @pytest.mark.parametrize("counts", [(64, 512), pytest.param((4_096, 16_384), marks=pytest.mark.thorough)], ids=["small", "large"])

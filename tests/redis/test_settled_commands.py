@@ -18,6 +18,7 @@ def batch(*commands, database=0):
     return [(database, 2, [command.encode().split() for command in commands])]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("rounds", [5, pytest.param(500, marks=pytest.mark.thorough)])
 def test_random_commands_are_settled_only_if_they_hold_at_every_position(rounds):
     print(f"STRETTO_SEED={SEED}")

@@ -53,6 +53,7 @@ def interrupted(machine, call, line):
         sys.setprofile(None)
 
 
+@pytest.mark.grid(in_ci=14)
 @pytest.mark.thorough
 @pytest.mark.parametrize("size", [5, 300])
 @pytest.mark.parametrize("command", COMMANDS)

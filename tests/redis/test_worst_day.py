@@ -214,6 +214,7 @@ def node(program, *arguments):
             process.terminate()
 
 
+@pytest.mark.release
 @needs_node
 def test_bullmq(day):
     with node("jobs.js", day.port, COUNT) as lines:

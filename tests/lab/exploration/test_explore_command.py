@@ -50,6 +50,7 @@ def test_walks_are_decided_by_the_seed(capsys: pytest.CaptureFixture[str]) -> No
     assert first["steps"] == second["steps"]
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_a_superquorum_that_is_one_too_small(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The real protocol with a planted bug: found within 1,000 walks, described, saved and replayed; the right protocol passes the

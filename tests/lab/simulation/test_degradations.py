@@ -60,6 +60,7 @@ def test_host_sends_heartbeats_for_a_busy_replica() -> None:
     assert result.view_changes == 0
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_views_change_without_the_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FailureDetector, "on_busy", lambda *_: None)

@@ -253,6 +253,7 @@ def test_a_checkpoint_is_read_on_when_a_request_is_refused_meanwhile() -> None:
         reader.read(at)
 
 
+@pytest.mark.grid(in_ci=10)
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", all_if_thorough(range(40), *range(6)))
 def test_a_checkpoint_is_the_state_at_its_position(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ from support.kinds import all_if_thorough
 from support.reconfiguration_walks import PLANS, WALKS, Walk
 
 
+@pytest.mark.grid(in_ci=6)
 @pytest.mark.thorough
 @pytest.mark.parametrize("plan", PLANS, ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative"], "adaptive"))
