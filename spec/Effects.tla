@@ -28,7 +28,7 @@ IsMark(entry) == entry \notin Request
 
 Extra(message, offer, needsMark) == [message |-> message, offer |-> offer, needsMark |-> needsMark]
 ExtrasOf(messages) == {e \in extras : e.message \in messages}
-OfferIn(carried) == UNION {e.offer : e \in carried}
+OfferFor(carried) == UNION {e.offer : e \in carried}
 
 \* An offer has effects, each with the log that ends with its entry.
 \* Code: replication.recovery.effect_transfer:EffectTransfer.offer
@@ -82,7 +82,7 @@ StartWithEffects(v, others, known) ==
             log == IF needsMark THEN Marked(merged, Q, v) ELSE merged IN
         /\ Assert(Kept(Q) \preceq log, "the mark displaces an entry that may have completed")
         /\ Start(v, others, known, log)
-        /\ Take(r, OfferIn(ExtrasOf(others \cap Latest(Q))))
+        /\ Take(r, OfferFor(ExtrasOf(others \cap Latest(Q))))
         /\ extras' = extras \cup {Extra([start |-> v], StartViewOffer(r, s), FALSE) : s \in starts' \ starts}
 
 VoteWithEffects(r, v, known) ==
@@ -95,7 +95,7 @@ VoteWithEffects(r, v, known) ==
 \* Code: replication.views.view_log:ViewLog.awaits
 EnterWithEffects(r, s) ==
     /\ UpTo(s.log, s.commitBase) \preceq node[r].log
-    /\ Enter(r, s) /\ Take(r, OfferIn(ExtrasOf({[start |-> s.view]})))
+    /\ Enter(r, s) /\ Take(r, OfferFor(ExtrasOf({[start |-> s.view]})))
     /\ UNCHANGED extras
 
 \* A Prepare has no effects: its receiver has entered the view. The last view
