@@ -67,7 +67,7 @@ def test_commands_name_a_mutable_attribute(source):
 
 
 @pytest.mark.processes
-def test_the_steps_in_the_refusal_recover_a_killed_cluster(source):
+def test_a_killed_cluster_with_different_data_starts_and_says_so_until_a_rescue(source):
     source.write_text(SHOP)
     run("cluster init --service shop:Shop --durability disk")
     run("cluster up")
@@ -81,9 +81,10 @@ def test_the_steps_in_the_refusal_recover_a_killed_cluster(source):
     for index in range(3):
         cluster.kill(index)
 
-    refusal = run("cluster up", succeeds=False)
-    for text in ("place)", "make the method deterministic", "stretto backup rescue DIRECTORY... FILE", "stretto cluster up --restore FILE"):
-        assert text in refusal
+    run("cluster up")
+    wait_for(lambda: "differ" in run("status", succeeds=None), "the warning after the restart")
+    run("status", succeeds=False)
+    run("cluster down")
     source.write_text(SHOP.replace("uuid.uuid4()", "len(self.orders)"))
     directories = [f"replica-{index}.data" for index in range(3)]
     run(f"backup rescue {' '.join(directories)} rescued.backup")
@@ -95,4 +96,6 @@ def test_the_steps_in_the_refusal_recover_a_killed_cluster(source):
     for index in range(3):
         cluster.kill(index)
     run("cluster up")
-    assert json.loads(run("call --json listing"))["result"] == {"before": "before", "1": "tea", "after": "after", "3": "milk"}
+    listing = json.loads(run("call --json listing"))["result"]
+    assert [listing.pop(key) for key in ("before", "after", "3")] == ["before", "after", "milk"]
+    assert [(len(key), item) for key, item in listing.items()] == [(36, "tea")]  # the UUID of one replica
