@@ -85,8 +85,12 @@ def started(folder, restore=False):
         cluster.stop()
 
 
+OF_AN_EARLIER_PYTHON = ("af12ce3b", "2ecfb0f4", "ec8c54a0")
+"""The releases that have recorded their Python, which was 3.11."""
+
+
 def accept_new_python(folder, monkeypatch):
-    """Release 0.5 has recorded a log under Python 3.11, and nothing that checks its replay. Take the step that the refusal names."""
+    """The log has calls without effects that no stored digest confirms. Take the step that the refusal names."""
     with pytest.raises(stretto.StrettoError, match=r"previously Python 3\.11") as refusal, started(folder):
         pass
     monkeypatch.setenv(*re.search(r"(STRETTO_ACCEPT_EDIT)=(\w+)", str(refusal.value)).groups())
@@ -179,7 +183,7 @@ def test_a_service_has_what_its_containers_held(archive, tmp_path):
 @recordings("shop")
 def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_order(archive, tmp_path, monkeypatch):
     unpacked(archive, tmp_path)
-    if archive.startswith("af12ce3b"):
+    if archive.startswith(OF_AN_EARLIER_PYTHON):
         accept_new_python(tmp_path, monkeypatch)
     for restore in sources(tmp_path):
         with started(tmp_path, restore) as client:
@@ -192,7 +196,7 @@ def test_dataclasses_and_dicts_of_an_upgraded_service_keep_their_contents_and_or
 @recordings("timers")
 def test_timers_and_normalized_records_are_kept_and_timers_fire(archive, tmp_path, monkeypatch):
     unpacked(archive, tmp_path)
-    if archive.startswith("af12ce3b"):
+    if archive.startswith(OF_AN_EARLIER_PYTHON):
         accept_new_python(tmp_path, monkeypatch)
     for restore in sources(tmp_path):
         with started(tmp_path, restore) as client:
