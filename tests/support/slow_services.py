@@ -5,6 +5,7 @@ import sys
 from time import monotonic, sleep
 
 from stretto import Cell, Service, operation
+from stretto.core.state_machine import NullMachine
 
 
 class Slow(Service):
@@ -36,6 +37,14 @@ class Slow(Service):
         if os.environ.get("NUMBER") == str(replica):
             sleep(milliseconds / 1_000)
         return self.total.value
+
+
+class SlowToReplay(NullMachine):
+    """Each operation takes as many seconds as it says. A plain state machine has no effects, so a start executes its log."""
+
+    def execute(self, operation, time_ns, entropy):
+        sleep(float(operation))
+        return b"", None
 
 
 class SlowToLoad(Service):

@@ -69,12 +69,12 @@ def test_a_long_operation_changes_no_view(clusters: list[LocalCluster], tmp_path
 
 @pytest.mark.thorough
 def test_a_long_start_logs_its_progress(clusters: list[LocalCluster], tmp_path: Path) -> None:
-    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "support.slow_services:Slow", durability="disk"))
+    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "support.slow_services:SlowToReplay", durability="disk"))
     clusters.append(cluster)
     cluster.start()
     with stretto.connect(cluster.file, request_timeout_ms=60_000) as client:
-        client.call(Slow.wait, 2_100)
-        client.call(Slow.add, 1)
+        client.execute(b"2.1")
+        client.execute(b"0")
     cluster.kill(0)  # an orderly stop would leave no calls to replay
     cluster.stop()
     cluster.start()
