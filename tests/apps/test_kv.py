@@ -101,6 +101,7 @@ def test_the_largest_compare_and_set_fits_a_request() -> None:
     assert len(encoded) <= Limits().max_request_bytes
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.thorough
 def test_store_passes_check_service() -> None:

@@ -26,6 +26,7 @@ def run(tmp_path):
     run("cluster", "down")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("restores", [True, False], ids=["restored", "bootstrapped again"])
 def test_a_stale_attempt_finishes_no_job_of_the_new_cluster(run, tmp_path, caplog, restores):
     """A restore issues no number again. A cluster that begins empty does, so there only the worker's check of the cluster helps."""

@@ -30,6 +30,7 @@ def names(api, resource, labels=None):
     return sorted(each["metadata"]["name"] for each in api.get(f"{CORE}/{resource}?labelSelector={selector}")["items"])
 
 
+@pytest.mark.release
 def test_all_pods_are_created_and_upgrades_keep_the_members(api, tmp_path):
     replicas, claims = ([f"{prefix}orders-{index}" for index in range(3)] for prefix in ("", "data-"))
     assert "orders-0 -- stretto begin" in helm(tmp_path, "install", ALL_PARTS)

@@ -247,6 +247,7 @@ def test_the_hook_refuses_bad_edits_and_an_accepted_loss_starts(release):
     assert release.pods[0].execute("stretto", "call", "total").strip() == "100"
 
 
+@pytest.mark.release
 def test_redis_gateway_with_tls(release, tmp_path):
     make_certificate(tmp_path)
     release.secrets["tls"] = read_files("tls.crt", "tls.key")
@@ -264,6 +265,7 @@ def test_redis_gateway_with_tls(release, tmp_path):
     assert gateway.terminate() == 0
 
 
+@pytest.mark.release
 @needs_ipv6
 def test_replicas_and_gateways_without_ipv4(release, network):
     switch_to_ipv6(network)

@@ -50,6 +50,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
         yield made
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 def test_observer_serves_reads_through_cluster_changes_and_failures(machines: Machines) -> None:
     with stretto.connect(machines.file) as cluster:

@@ -100,6 +100,7 @@ def cluster(tmp_path):
         yield made
 
 
+@pytest.mark.release
 def test_names_are_right_through_an_upgrade_and_a_deployment(cluster, tmp_path_factory, monkeypatch):
     old = source_of(RELEASES["0.9"], tmp_path_factory.mktemp("release"))
     cluster.install(PLAIN)

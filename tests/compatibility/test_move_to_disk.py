@@ -106,6 +106,7 @@ def cluster(tmp_path):
         pass
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("moved", [2, 3])
 def test_a_rolling_restart_moves_to_disk_and_the_old_release_opens_the_data(cluster, old, moved):
     for index in ALL:
@@ -125,6 +126,7 @@ def test_a_rolling_restart_moves_to_disk_and_the_old_release_opens_the_data(clus
     cluster.assert_nothing_lost()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("replaces_a_member", [False, True])
 def test_down_moves_a_local_cluster_first(cluster, old, replaces_a_member):
     cluster.succeeds(old, "cluster", "up")

@@ -96,6 +96,7 @@ def cluster(request, tmp_path):
         process.wait()
 
 
+@pytest.mark.release
 def test_a_cluster_in_memory_upgrades_through_the_disk(cluster, old):
     cluster.start_all(old, "--bootstrap")
     _, cluster_tag = cluster.increment(old)

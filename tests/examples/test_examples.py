@@ -42,6 +42,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
 SHOWN = [name for name in NAMES if name != "small/__init__.py"]  # a protocol; see test_small.py
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", all_if_thorough(SHOWN, "counter.py", "chain/__init__.py"))

@@ -44,6 +44,7 @@ def test_a_batch_is_stored_once_if_the_reader_stops_before_or_after_its_commit()
         assert cents_in(database) == [1, 2, 3]
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.processes
 def test_nothing_is_lost_or_doubled_if_the_reader_and_all_replicas_are_killed(tmp_path, monkeypatch):

@@ -211,6 +211,7 @@ def folder(tmp_path, monkeypatch):
         LocalCluster(file.parent).stop()
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.thorough
 def test_commands_of_the_capacity_page_move_a_key(folder):
@@ -240,6 +241,7 @@ split.main(sys.argv[1:])
 """Waits to be killed when the first page of SLOT is only at the target, the second in both clusters, and the third only at the source."""
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.own_python
 def test_mover_that_is_killed_under_load_loses_no_deposit(folder, start_python):

@@ -148,6 +148,7 @@ def recover_from_quorum_loss(machines):
     assert restore(machines, "rescued.backup") == "rescued\n"
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_pages_from_deployment_to_quorum_loss(machines):
     deploy(machines)

@@ -118,6 +118,7 @@ def check(done, *, kept=(), may_lose=0):
     assert len(done) - len(set(done)) <= IN_FLIGHT
 
 
+@pytest.mark.release
 def test_celery(day):
     """A worker takes a job by BRPOP and then notes it in `unacked`: a break between the two loses it. What is noted is handed out again
     after `visibility_timeout`, an hour."""
@@ -134,6 +135,7 @@ def test_celery(day):
         check(day.done(), kept=[numbers[task] for task in noted if task in numbers], may_lose=1)
 
 
+@pytest.mark.release
 def test_rq(day):
     """A worker ends if its connection breaks during a job, so it needs a supervisor. The job stays in a registry, from which the workers
     take it after some minutes."""
@@ -157,6 +159,7 @@ def test_rq(day):
     check(day.done(), kept=[numbers[job] for registry in registries for job in registry.get_job_ids()])
 
 
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("sidekiq") is None, reason="Sidekiq is not installed: apt-get install ruby-sidekiq")
 def test_sidekiq(day):
     """A worker takes a job by BRPOP, so a break loses the one that is on its way. The last job is scheduled, which needs a script."""
@@ -168,6 +171,7 @@ def test_sidekiq(day):
     check(day.done(), may_lose=1)
 
 
+@pytest.mark.release
 def test_django(day, monkeypatch):
     """The session, which django-redis keeps, forgets no order that was acknowledged, and Celery has its task.
 

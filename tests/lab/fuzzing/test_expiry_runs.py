@@ -10,6 +10,7 @@ from stretto.lab.cli import fuzz
 SHORT = ("--seed", "29", "--workers", "1", "--replicas", "3", "--durability", "memory", "--operations-per-run", "100", "--json")
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.processes
 @pytest.mark.parametrize(("options", "has_expiry"), [((), True), (("--service", "stretto.apps.kv:KeyValueStore"), False)])

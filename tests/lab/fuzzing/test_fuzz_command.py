@@ -39,6 +39,7 @@ def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert totals["operations"] > 0
 
 
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.thorough
 def test_runs_cycle_through_all_protocols(capsys: pytest.CaptureFixture[str]) -> None:

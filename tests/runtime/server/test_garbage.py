@@ -5,6 +5,8 @@ import pytest
 from support import garbage
 
 
+@pytest.mark.thorough
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.own_python
 def test_replicas_observers_and_gateways_free_their_garbage(tmp_path):

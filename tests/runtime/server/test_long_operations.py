@@ -90,6 +90,7 @@ def slower(tmp_path: Path) -> Iterator[Path]:
         yield file
 
 
+@pytest.mark.release
 @pytest.mark.thorough
 @pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too")
 def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, slower: Path) -> None:
