@@ -49,8 +49,9 @@ _BLOCK_BYTES = 16 << 10
 _UNSYNCED_BYTES = 1 << 20
 """A sync of the log may have to wait for that of a new file, so this is synced in small parts."""
 _MIN_WINDOW_LOG = 20
-_WINDOW_STATES = 4
-"""The size of the window, in checkpoints. A changed value then finds its previous copy, even if values are changed at random."""
+_SMALL_WINDOW_BYTES, _STATE_SHARE = 4 << 20, 8
+"""A changed value finds its previous copy only within the window, but the window takes memory beside the state. So it may take the
+checkpoint's size divided by this share, or the small size if that is more."""
 _BUDGET_SHARE = 4
 """A window or a frame may take the retention budget divided by this. A frame is also decoded and encoded."""
 
@@ -209,7 +210,8 @@ class Rewriter:
         return min(self._max_bytes.bit_length() - 1, MAX_WINDOW_LOG)
 
     def _window_log(self, ends: Ends) -> int:
-        return min(max((_WINDOW_STATES * ends.checkpoint_bytes).bit_length(), _MIN_WINDOW_LOG), self._max_window_log)
+        window_bytes = max(ends.checkpoint_bytes // _STATE_SHARE, _SMALL_WINDOW_BYTES)
+        return min(window_bytes.bit_length() - 1, self._max_window_log)
 
     def _files(self, directory: str) -> ReadOnlyDirectory:
         return _PacedDirectory(Path(directory), self._descriptor, self._pace, self._max_bytes)
