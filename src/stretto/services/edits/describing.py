@@ -1,7 +1,7 @@
 """Makes the `Description` of a service from its class."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from enum import STRICT, Enum, Flag
 from typing import Annotated, Any, get_origin
@@ -35,6 +35,7 @@ from stretto.services.edits.function_code import checksum_of, text_of_hook
 from stretto.services.edits.steps import steps_of
 from stretto.services.instance import ServiceInstance
 from stretto.services.timers.container import Timers
+from stretto.services.undo_log import Container
 from stretto.services.values.declared import _named_parts, is_opaque
 from stretto.services.values.encoding import encode_plain, encode_value
 from stretto.services.values.evolution import _is_constant, _is_positional
@@ -47,15 +48,8 @@ _HOOKS = ("__post_init__", "__attrs_post_init__")
 
 def describe(instance: ServiceInstance, version: int, newest: type) -> Description:
     """Describe a version that `instance` implements. `newest`: the service's class, of which that may be a `previous` one."""
-    table, service, timers = _RecordTable(), type(instance.service), instance.context.timers
-    containers = {
-        name: Stored(
-            next((kind for kind in _CONTAINERS if isinstance(each, kind)), type(each)).__name__,
-            table.shape_of(each.state_type()),
-            timers[name].function.__name__ if name in timers else "",
-        )
-        for name, each in instance.containers_of(version).items()
-    }
+    table, service = _RecordTable(), type(instance.service)
+    containers = _describe_containers(instance.containers_of(version), table)
     return replace(
         _describe_methods(service, version, table),
         code_version=code_version(newest),
@@ -69,6 +63,29 @@ def describe(instance: ServiceInstance, version: int, newest: type) -> Descripti
 def describe_methods(service: type) -> Description:
     """What a client knows of the newest version of a class, without an object of it."""
     return _describe_methods(service, code_version(service), _RecordTable())
+
+
+def describe_containers(containers: Mapping[str, Container]) -> Description:
+    """Only the stored types, which suffice to read these containers."""
+    table = _RecordTable()
+    return Description(1, 1, {}, table.records, containers=_describe_containers(containers, table))
+
+
+def describe_type(declared: Any) -> tuple[Description, Shape]:
+    """One type, with a description that has only its records."""
+    table = _RecordTable()
+    return Description(1, 1, {}, table.records), table.shape_of(declared)
+
+
+def _describe_containers(containers: Mapping[str, Container], table: _RecordTable) -> dict[str, Stored]:
+    return {
+        name: Stored(
+            next((kind for kind in _CONTAINERS if isinstance(each, kind)), type(each)).__name__,
+            table.shape_of(each.state_type()),
+            each._function.__name__ if isinstance(each, Timers) else "",
+        )
+        for name, each in containers.items()
+    }
 
 
 def _describe_methods(service: Any, version: int, table: _RecordTable) -> Description:
