@@ -12,7 +12,6 @@ import msgspec
 from stretto.catalog import service
 from stretto.core.cluster_version import Since
 from stretto.core.config import ClusterConfig
-from stretto.core.deployment import Deployment
 from stretto.core.errors import ApplicationError, ConfigurationError, StrettoError
 from stretto.core.user_code import list_defects
 from stretto.maintenance.backup import make_backup
@@ -74,6 +73,7 @@ class Edit:
         self._machine, self._code, self._running = machine, machine.user_code, running
         self._accepts_defects, self._code.accepts_edit = self._code.accepts_edit, False
         self._code.accepts_loss = self._code.may_be_alone = False
+        self.checksum = self._code.checksum
         fingerprints = [each.status.fingerprint for each in running.values() if each.status.fingerprint != self._code.fingerprint]
         self._old = max(fingerprints, key=fingerprints.count, default=self._code.fingerprint)
 
@@ -90,12 +90,6 @@ class Edit:
     def _upgrades(self) -> bool:
         """Whether the deployment activates a higher version."""
         return self._is_changed and any(each.status.version < self._machine.code_version for each in self._running.values())
-
-    def deployment(self) -> Deployment:
-        """The deployment of this code, which must directly follow the last one that the replicas knew."""
-        number = 1 + max(each.status.deployment for each in self._running.values())
-        version = self._machine.code_version if self._upgrades else 0
-        return Deployment(number, self._old, self._code.fingerprint, self._has_losses, version)
 
     def judge_defects(self) -> None:
         """Refuse the defects of an edit, as a start would; see `stretto.runtime.server.defect_gate`. After the entry, no replica does."""

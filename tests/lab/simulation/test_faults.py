@@ -31,7 +31,6 @@ DISK = DiskTimes(Delay("constant", 10_000), Delay("constant", 30_000))
 ELSEWHERE = (
     "edit",
     "harmless_edit",
-    "deploy",
     "edited_crash",
     "attacker",
     "old_copy",

@@ -31,7 +31,6 @@ CASES = {
         {"think_ns": 0, "queries": 1.0, "writes_as_queries": False, "thresholds": Thresholds(slow_sync_ns=0, min_round_trip_ns=0)},
         lambda result: result.settled_reads,
     ),
-    "a deployment": ({"faults": ("deploy",)}, lambda result: result.deployments),
     "timers": ({"service": "stretto.lab.models.reminders:Reminders", "think_ns": 0}, lambda result: result.timers_fired),
     "a restore": ({"faults": ("restore",), "operations": 30}, lambda result: result.operations == 60),
 }

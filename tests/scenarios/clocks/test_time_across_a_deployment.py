@@ -1,11 +1,8 @@
 """The simulator restarts all replicas for a deployment, and the cluster's time goes on."""
 
 import pytest
-from epochs import order
 
-from stretto.core.deployment import Deployment
 from stretto.core.state_machine import SingleVersion
-from stretto.replication.messages import Upgrade
 from support.timed_cluster import HOUR_S, PROTOCOLS, SECOND, Clock, Cluster
 
 
@@ -14,12 +11,10 @@ def on_disk(protocol="multipaxos"):
 
 
 def deploy(cluster, restart_s):
-    """Order a deployment, after which each process is down for this long."""
-    for machine in cluster.replicas:
+    """Restart all running replicas at once, each of which is down for this long."""
+    for machine in cluster.lifecycle.running():
         machine.restart_ns = round(restart_s * SECOND)
-    leader = cluster.replicas[cluster.replicas[0].node.leader]
-    message = Upgrade(7, (), deployment=Deployment(1, "", ""))
-    leader.submit(lambda *_: order(leader.node, cluster.clients[-1].address, message))
+        machine.restart_itself()
     cluster.run(restart_s + 0.1)
 
 

@@ -1,5 +1,6 @@
-"""The admin request of `stretto deploy`: a replica describes its running code, and may probe the installed one."""
+"""The admin requests of `stretto deploy`: a replica describes its running code, probes the installed one, or restarts with that."""
 
+import socket
 from typing import Any
 
 import msgspec
@@ -9,6 +10,9 @@ from stretto.core.errors import ClusterUnavailable
 from stretto.runtime.admin.member_status import MemberStatus, decode_status
 from stretto.runtime.admin.metrics import ask, spoken_name
 from stretto.runtime.net.addresses import endpoint_of, member_endpoint
+from stretto.runtime.net.admin_frames import admin_frames_of
+from stretto.runtime.net.key_file import keys_of
+from stretto.runtime.net.tcp import with_length
 
 PROBE_S = 60
 """The time after which a probe ends itself, in seconds."""
@@ -19,9 +23,12 @@ _TIMEOUT_S = 5.0
 class ProbeResult(msgspec.Struct, frozen=True):
     """What a replica's child has found when it imported the installed files."""
 
-    fingerprint: str = ""
+    checksum: str = ""
+    """See `stretto.core.code_names`."""
+    label: str = ""
+    """The one that the replica's start gives; empty for none."""
     start_s: float = 0.0
-    """The CPU time until then."""
+    """The CPU time until the import had ended."""
     error: str = ""
     """Why the replica could not start with them; empty if it could."""
     settings: dict[str, str] = {}
@@ -62,6 +69,8 @@ class Inspection(msgspec.Struct, frozen=True):
     """Whether `spare_bytes` counts address space."""
     description: Any = None
     """See `UserCode.describe`. Release 0.9 sends another field instead."""
+    process: str = ""
+    """A nonce that each start draws, also in the same process."""
 
     @property
     def import_bytes(self) -> int:
@@ -82,3 +91,51 @@ def inspect_replica(config: ClusterConfig, index: int, nonce: bytes = b"") -> tu
         return decode_status(metrics), msgspec.convert(metrics.get("inspection"), Inspection | None)
     except msgspec.ValidationError as error:
         raise ClusterUnavailable(f"{name} runs another release of Stretto: {error}") from None
+
+
+class RestartOrder(msgspec.Struct, frozen=True, array_like=True):
+    """Has a replica restart with its installed files. The other fields are those of `stretto.core.deployment.Handover`."""
+
+    process: str
+    """See `Inspection`. Any other start ignores the order, so a repetition or a replay does no harm."""
+    label: str = ""
+    accept: str = ""
+    accept_edit: str = ""
+
+
+class OrderedRestart:
+    """Sends an order to a replica, and follows its process.
+
+    A replica's ports are closed while it restarts, which may take minutes, just as if it had exited. So the process keeps the order's
+    connection open across the execve, until it answers again.
+    """
+
+    def __init__(self, config: ClusterConfig, index: int, order: RestartOrder) -> None:
+        """Raises ClusterUnavailable."""
+        request = admin_frames_of(config.cluster_digest(), keys_of(config)).ask_to_restart(msgspec.msgpack.encode(order))
+        self._connection = None
+        try:
+            self._connection = socket.create_connection(endpoint_of(member_endpoint(config, index)), _TIMEOUT_S)
+            self._connection.sendall(with_length(request))
+            self._connection.setblocking(False)
+        except OSError as error:
+            self.close()
+            raise ClusterUnavailable(f"{spoken_name(config, index)} does not answer: {error.strerror or 'timed out'}") from None
+
+    def is_under_way(self) -> bool:
+        """False once the replica has ignored the order, has answered after its restart, or has exited."""
+        try:
+            while self._connection is not None and self._connection.recv(65_536):  # the reply has only the metrics
+                pass
+        except BlockingIOError:
+            return True
+        except OSError:
+            pass
+        self.close()
+        return False
+
+    def close(self) -> None:
+        """Stop following the process, which restarts all the same."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

@@ -21,7 +21,7 @@ def name_code(history: History, node: Node, config: ClusterConfig) -> None:
         return
     if (code := user_code_of(node.state.machine)) is not None:
         status = decode_status(node.metrics())
-        history.code = f"{code_name(code.fingerprint, code.platform)}, deployment {status.deployment}"  # one may update only libraries
+        history.code = code_name(getattr(node.state, "own_code", "") or code.fingerprint, code.platform)  # a label stands for libraries
         history.folds_edits = status.cluster_version >= Since.FOLDED_EDITS
     elif config.service.startswith("stretto."):
         history.code, history.folds_edits = config.service, True
