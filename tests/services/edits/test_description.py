@@ -58,7 +58,8 @@ class App(Locks):
 
 
 def described(service):
-    return ServiceMachine(service).user_code.describe(1)
+    """Without the schema, which has rules of its own, and is no part of a code's name."""
+    return msgspec.structs.replace(ServiceMachine(service).user_code.describe(1), schema=0)
 
 
 def sent(description):

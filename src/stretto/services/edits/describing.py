@@ -57,6 +57,7 @@ def describe(instance: ServiceInstance, version: int, newest: type) -> Descripti
         guards={name: checksum_of(getattr(service, name), service) for name in guards_of(service)},
         steps=steps_of(newest, version),
         traits=_present(ordered_dicts=instance.context.copies.ordered_dicts),
+        schema=instance.containers_checksum(version),
     )
 
 

@@ -1,4 +1,4 @@
-"""The judge of edits: a pure function of two descriptions, which `stretto deploy` and the activation of a version both ask.
+"""The judge of edits: a pure function of two descriptions, which a start, `stretto deploy` and a version's activation ask.
 
 It never looks at the data. Calls go on while an edit is checked, so the first record with a dropped field may come a moment later. It
 cannot see what methods, guards and events do, nor callers by HTTP that omit a field.
@@ -47,6 +47,11 @@ class Harm(Enum):
         Needs.CORRECTION,
         "new or edited statements of `upgrade` would never run",
         "Raise `version`, and put them under `if old < VERSION:`; or delete them",
+    )
+    CONVERTS_IN_MEMORY = (
+        Needs.CORRECTION,
+        "a cluster in memory converts its data only once all replicas know the new version",
+        "Raise `version`, and keep the running class as `previous`, or declare each addition with since=VERSION",
     )
     WRITES = Needs.CORRECTION, "old watchers would repeat an operation, and readers could call it", "Give the operation another name"
     LOST = (
@@ -116,6 +121,19 @@ def judge(old: Description, new: Description) -> list[Finding]:
     if new.version != old.version:
         return [*_of_conversion(old, new), *_of_steps(old, old), *_of_callers(old, new)]  # `old` has the steps of the whole code
     return [*_of_data(old, new), *_of_steps(old, new), *_of_callers(old, new)]
+
+
+def judge_in_memory(old: Description, new: Description, *, can_wait: bool) -> list[Finding]:
+    """The further findings without a disk, where a conversion at the switch would cost the state of each replica with the old code.
+
+    `can_wait`: whether the new code is written to serve the active version before its `upgrade`, by `previous` or `since`.
+    """
+    findings = []
+    if new.schema != old.schema:
+        findings.append(Finding(Harm.CONVERTS_IN_MEMORY, f"the stored types of version {old.version} have changed"))
+    if not can_wait and any(step.runs for step in new.steps):
+        findings.append(Finding(Harm.CONVERTS_IN_MEMORY, "the new methods would run before `upgrade`"))
+    return findings
 
 
 def _found(harm: Harm, difference: Difference, place: str) -> Finding:
