@@ -2,13 +2,14 @@
 
 import asyncio
 from time import monotonic
-from unittest.mock import Mock
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import stretto
 from stretto.client.subscription import BEHIND, FIRST, Event
-from stretto.gateway import pipeline, readiness, subscriptions
+from stretto.gateway import pipeline, readiness, rollout, subscriptions
 
 MINUTE_NS = 60 * 10**9
 
@@ -49,6 +50,23 @@ def test_gateway_stays_ready_while_the_cluster_is_slow_or_overloaded(monkeypatch
         return seen
 
     assert asyncio.run(main()) == [False, True, True, False, True]
+
+
+def test_labelled_gateway_is_ready_from_the_switch_to_its_label_on(monkeypatch):
+    def ask_present_members(config):
+        return config, [{"metrics": {"status": "normal", "in_service": True, "active_code": active.pop(0)}}]
+
+    async def main():
+        backend = Backend()
+        backend.execute = AsyncMock(side_effect=lambda *call: backend.note_progress())
+        check = readiness.Readiness(backend, lambda: rollout.is_rolled_out(SimpleNamespace(n=1), "shop:2")).check
+        backend.note_progress()
+        return [await check() for _ in range(3)]
+
+    active = ["5f3a09c2+shop:1", "5f3a09c2+shop:2", "5f3a09c2+shop:3"]
+    monkeypatch.setattr(rollout, "ask_present_members", ask_present_members)
+    monkeypatch.setattr(readiness, "_WAIT_S", 60)
+    assert asyncio.run(main()) == [False, True, True]
 
 
 def run_pipeline(backend, calls):
