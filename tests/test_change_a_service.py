@@ -18,11 +18,11 @@ PAGE = (DOCS / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
 VERSIONS = (DOCS / "reference" / "versions.md").read_text(encoding="utf-8")
 CONVERTED, SINCE, OLD, NEW, REHEARSAL = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE + VERSIONS, re.DOTALL))
 UNCONVERTED = """
-from stretto import Service, SortedMap, operation
+from stretto import Map, Service, operation
 
 class Shop(Service):
     def __init__(self) -> None:
-        self.euros = SortedMap[str, float]()
+        self.euros = Map[str, float]()
 
     @operation
     def reprice(self, item: str, euros: float) -> None:
@@ -54,8 +54,8 @@ class Shop(Service):
 """
 
 
-def test_page_has_at_most_700_words():
-    assert len(PAGE.split()) <= 700
+def test_page_has_at_most_650_words():
+    assert len(PAGE.split()) <= 650
 
 
 def test_class_with_since_counts_sales():
