@@ -13,14 +13,12 @@ service: stretto.apps.kv:KeyValueStore
 protocol: adaptive
 replicas: 3
 
-# Runs no pod, and keeps the volumes. An edit of the service is deployed by a stop and a start.
+# Runs no pod, and keeps the volumes.
 stopped: false
 
-# Before an upgrade, a hook runs `stretto deploy --check` with the new image. These two values stand
-# for its options. Pass them on Helm's command line, for one edit.
-breakClients: false
-# The code that the refusal names, as a string. Only that code may lose data, also at its start.
-acceptLoss: ""
+# Before an upgrade, a hook runs `stretto deploy --check` with the new image. To accept the harm that
+# it prints, give the OLD_NEW that it names. That covers only this edit, and not the way back.
+accept: ""
 
 # An existing Secret with the entries cluster.keys and http-token. Default: RELEASE-keys.
 secretName: ""

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 from control_plane import ControlPlane
-from helm_client import REDIS, HelmError, helm, manual_blocks, render
+from helm_client import REDIS, HelmError, helm, render
 
 from support.waiting import wait_for
 
@@ -109,7 +109,6 @@ def test_the_hook_precedes_the_stop_and_does_not_block_a_cluster_that_is_down(ap
         set_status(api, f"orders-{count - 1}", phase="Running", conditions=[{"type": "Ready", "status": "True"}])
         wait_for(lambda: api.get(f"{APPS}/statefulsets/orders")["status"].get("readyReplicas") == count, "the pod counts as ready")
 
-    stop, start = (line.replace("--values orders.yaml", "").split()[4:] for line in manual_blocks("sh")[-1].splitlines())
     helm(tmp_path, "install")
     wait_for(lambda: replica_images(api) == ["v1"] * 3, "the replicas are created")
     make_ready(1)
@@ -117,14 +116,24 @@ def test_the_hook_precedes_the_stop_and_does_not_block_a_cluster_that_is_down(ap
     make_ready(2)
 
     with pytest.raises(HelmError, match="pre-upgrade hooks failed"):
-        upgrade_with_hook(api, tmp_path, "Failed", *stop, "--set=image.tag=v2")
+        upgrade_with_hook(api, tmp_path, "Failed", "--set=image.tag=v2")
     assert replica_images(api) == ["v1"] * 3
 
-    notes = upgrade_with_hook(api, tmp_path, "Succeeded", *stop, "--set=image.tag=v2", "--set-string=acceptLoss=00001e10")
+    notes = upgrade_with_hook(api, tmp_path, "Succeeded", "--set=stopped=true,image.tag=v2", "--set-string=accept=00001e10_00000002")
     assert ("The cluster is stopped" in notes, "has not checked" in notes, replica_images(api)) == (True, False, [])
-    helm(tmp_path, "upgrade", *start, "--set=image.tag=v2", "--timeout=30s")
+    helm(tmp_path, "upgrade", "--reuse-values", "--set=stopped=false", "--timeout=30s")
     wait_for(lambda: replica_images(api) == ["v2"] * 3, "all replicas have the new image")
-    assert {"name": "STRETTO_ACCEPT_LOSS", "value": "00001e10"} in api.get(f"{CORE}/pods/orders-0")["spec"]["containers"][0]["env"]
+    assert {"name": "STRETTO_ACCEPT", "value": "00001e10_00000002"} in api.get(f"{CORE}/pods/orders-0")["spec"]["containers"][0]["env"]
+
+
+@pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
+def test_the_image_is_the_label_only_with_the_protocol_that_serves_beside_appliers(tmp_path, protocol):
+    objects = render(tmp_path, ALL_PARTS, f"--set=protocol={protocol}")
+    containers = [
+        each["spec"]["template"]["spec"]["containers"][0] for (kind, _), each in objects.items() if kind in ("StatefulSet", "Deployment")
+    ]
+    labelled = [{"name": "STRETTO_LABEL", "value": each["image"]} in each["env"] for each in containers]
+    assert labelled == [protocol == "adaptive"] * 3
 
 
 @pytest.mark.parametrize(("value", "family"), [("IPv6", "IPv6"), ("null", "IPv4")])
@@ -138,7 +147,8 @@ def test_all_services_have_the_chosen_ip_family(tmp_path, value, family):
     [
         ("replicas=4", "replicas.*1, 3, 5"),
         ("replicaCount=5", "replicaCount"),
-        ("acceptLoss=true", "acceptLoss"),
+        ("accept=true", "accept"),
+        ("breakClients=true", "breakClients"),
         ("image.tag=", "set image.repository and image.tag"),
         ("resources.limits.memory=null", "memory"),
         ("gateways.http.insecure=false", "set gateways.http.tlsSecretName"),

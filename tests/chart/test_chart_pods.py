@@ -234,11 +234,10 @@ def test_the_hook_refuses_bad_edits_and_an_accepted_loss_starts(release):
         return log
 
     assert release.run_hook(values)[0] == 0
-    [earlier] = re.findall(r"code (\w+) has the findings", refusal("--set=image.tag=v2"))
-    [code] = re.findall(r"code (\w+) has the findings", refusal("--set=image.tag=v3", f"--set-string=acceptLoss={earlier}"))
-    edit = "--set=image.tag=v3", f"--set-string=acceptLoss={code}"
-    assert "add --break-clients" in refusal(*edit)
-    assert release.run_hook(values, *edit, "--set=breakClients=true")[0] == 0
+    [earlier] = set(re.findall(r"STRETTO_ACCEPT=(\w+)", refusal("--set=image.tag=v2")))
+    [consent] = set(re.findall(r"STRETTO_ACCEPT=(\w+)", refusal("--set=image.tag=v3", f"--set-string=accept={earlier}")))
+    edit = "--set=image.tag=v3", f"--set-string=accept={consent}"
+    assert release.run_hook(values, *edit)[0] == 0
 
     assert release.pods[0].terminate() == 0
     release.configure(values, *edit)

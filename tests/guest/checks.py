@@ -66,7 +66,7 @@ def test_the_chart_runs_under_a_kubelet(guest):
     guest.run("chart.py")
 
 
-def test_a_rollout_of_an_edit_of_stored_data_sticks_and_is_rolled_back(guest):
+def test_helm_upgrade_deploys_an_edit_and_fails_no_call(guest):
     guest.run("edited_chart.py")
 
 

@@ -11,15 +11,19 @@ find /opt/python/lib/python3.15 /opt/stretto -type f -name '*.so' -exec ldd /opt
 tar -cf layer.tar --dereference --exclude pip --exclude /opt/stretto/lib64 --exclude 'config-3.*' --absolute-names --transform 's,^/,,' \
     /usr/bin/sleep /opt/python/{bin/python3,lib/python3.15} /opt/stretto /lib64/ld-linux-x86-64.so.2 --files-from libraries
 
-# The images example.com/shop have a user's service. In v2, a method stores other data. In v3, a stored field is gone too.
+# The images example.com/shop have a user's service. Both edits change what a method stores.
 shop=opt/stretto/lib/python3.15/site-packages/shop.py
 mkdir -p "$(dirname "$shop")"
-cp /source/tests/guest/inside/shop.py "$shop"
-tar -cf shop-v1.tar --mode a+rX "$shop"
-sed -i 's/^FEE = 0$/FEE = 5/' "$shop"
-tar -cf shop-v2.tar --mode a+rX "$shop"
-sed -i '/^    note: /d' "$shop"
-tar -cf shop-v3.tar --mode a+rX "$shop"
+pack_shop() {
+    sed "$2" /source/tests/guest/inside/shop.py >"$shop"
+    tar -cf "shop-$1.tar" --mode a+rX "$shop"
+}
+fee='s/^FEE = 0$/FEE = 5/'
+new_field='/^    name: /a\    city: str = ""'
+upgrade='s/^    version = 1$/    version = 2\n\n    def upgrade(self, old: int) -> None:\n        self.cents.value += BONUS/'
+pack_shop v1 ''
+pack_shop v2 "$fee; $upgrade; $new_field"
+pack_shop v3 "$fee; /^    note: /d"
 
 # Prints the configuration of an image with these layers.
 config() {

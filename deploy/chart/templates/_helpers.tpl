@@ -88,9 +88,24 @@ nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 {{- end }}
 
+{{- define "stretto.image" -}}
+"{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+{{- end }}
+
+{{/*
+Another image may have other libraries, so it counts as other code. Only `adaptive` serves while the
+replicas have different code: other protocols would pause at each new image.
+*/}}
+{{- define "stretto.labelEnv" -}}
+{{- if eq .Values.protocol "adaptive" }}
+- name: STRETTO_LABEL
+  value: {{ include "stretto.image" . }}
+{{- end }}
+{{- end }}
+
 {{/* The fields that all containers share. */}}
 {{- define "stretto.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+image: {{ include "stretto.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 command: [stretto]
 terminationMessagePolicy: FallbackToLogsOnError
@@ -111,8 +126,9 @@ securityContext:
   value: /etc/stretto/cluster.toml
 - name: STRETTO_KEYS
   value: /etc/stretto/cluster.keys
-{{- with .Values.acceptLoss }}
-- name: STRETTO_ACCEPT_LOSS
+{{- include "stretto.labelEnv" . }}
+{{- with .Values.accept }}
+- name: STRETTO_ACCEPT
   value: {{ quote . }}
 {{- end }}
 {{- range .Values.env }}

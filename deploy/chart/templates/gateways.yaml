@@ -27,6 +27,10 @@ metadata:
     {{- $labels | nindent 4 }}
 spec:
   replicas: {{ if $.Values.stopped }}0{{ else }}{{ $gateway.replicas }}{{ end }}
+  # A new HTTP gateway is ready only once the replicas have switched to its image. The old ones serve until then.
+  strategy:
+    rollingUpdate: { maxUnavailable: 0 }
+  progressDeadlineSeconds: 86400
   selector:
     matchLabels:
       {{- include "stretto.selector" $component | nindent 6 }}
@@ -69,6 +73,7 @@ spec:
           env:
             - name: STRETTO_KEYS
               value: /etc/stretto/gateway.keys
+            {{- include "stretto.labelEnv" $ | nindent 12 }}
             {{- range $.Values.env }}
             - {{ toJson . }}
             {{- end }}

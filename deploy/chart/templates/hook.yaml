@@ -28,15 +28,7 @@ spec:
       containers:
         - name: check
           {{- include "stretto.container" . | nindent 10 }}
-          args:
-            - deploy
-            - --check
-            {{- if .Values.acceptLoss }}
-            - --accept-loss
-            {{- end }}
-            {{- if .Values.breakClients }}
-            - --break-clients
-            {{- end }}
+          args: [deploy, --check]
           env:
             {{- include "stretto.adminEnv" . | nindent 12 }}
           # It loads the whole state, as a replica does.

@@ -103,8 +103,6 @@ spec:
             # minReadySeconds would not do: Kubernetes can ignore it with the Parallel policy.
             initialDelaySeconds: 40
             periodSeconds: 5
-            # A slow start uses that delay up. An edit still needs some calls to show, before an upgrade goes on.
-            successThreshold: 5
             timeoutSeconds: 5
           lifecycle:
             # Process 1 would lose a SIGTERM that comes while Python itself starts.

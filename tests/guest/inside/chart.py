@@ -20,6 +20,7 @@ from system import TIMEOUTS, WAIT_S, log, oom_kills, sh, wait_for
 
 REPLICAS = 3
 GATEWAYS = 2
+SHOP = "--set image.repository=example.com/shop,service=shop:Shop"
 
 # All pods share one slow CPU.
 GUEST_VALUES = {"antiAffinity": "preferred", "resources": {"requests": {"cpu": "200m", "memory": "256Mi"}}, "settings": TIMEOUTS}
@@ -100,6 +101,11 @@ def install(options=""):
     sh(f"{install_chart.strip()} --values guest.yaml {options}")
     wait_for(lambda: sum(pod.is_running for pod in get_pods("replica").values()) == REPLICAS, "the replicas run")
     log(sh(begin).strip())
+
+
+def upgrade_command(options):
+    """The manual's command for an upgrade, with these further options of Helm."""
+    return f"{manual_blocks('sh')[-1].strip()} --values guest.yaml {options}"
 
 
 def write_until_replaced(writer, old_pods):
