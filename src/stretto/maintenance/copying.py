@@ -32,7 +32,7 @@ _STATUS_TIMEOUT_SECONDS = _TIMEOUT_SECONDS / 3
 
 
 class _Preparation:
-    """Watches the sources while no data comes. A source sorts the keys of each `Map` before its first chunk, however long that takes.
+    """Watches the sources while no data comes. A Redis store sorts its keys before its first chunk, however long that takes.
 
     A stuck replica still reports its status, from another thread. So only a rising count of steps is progress.
     """

@@ -260,7 +260,6 @@ def test_a_checkpoint_is_the_state_at_its_position(seed: int, monkeypatch: pytes
     for module in (sharded_dict, containers):
         monkeypatch.setattr(module, "LARGE", 8)
     monkeypatch.setattr(sharded_dict, "PART", 3)
-    monkeypatch.setattr(sharded_dict, "_WAYS", 2)
     monkeypatch.setattr(checkpoints, "AT_ONCE", 5)
     random = Random(seed)
     state = new_state()

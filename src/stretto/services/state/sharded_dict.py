@@ -2,181 +2,160 @@
 
 When a dict is full, it rehashes all of its items at once. That takes 20 ms for 200,000 items, and a second for ten million. Here, it
 takes about a millisecond for any number of items. A lookup is slower, so small containers use a plain dict.
+
+A checkpoint is in the order of the keys. If hashes chose the parts, writing one would first sort all keys, and then miss the processor's
+cache for each. So each part holds a range of keys. How the keys are divided depends on their history; no result does.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
-from itertools import chain
+from itertools import chain, repeat
+from operator import itemgetter
 from typing import Any
 
 LARGE = 16_384
 """The maximum number of items of a container for which one dict is used."""
 
-PART = 4_096
-"""The maximum number of items of one part."""
+PART = 2_560
+"""The maximum number of items of one part. A new part gets half of that, which nearly fills a dict's table."""
 
-_WAYS = 8
-"""The number of parts into which a full part is divided: the more, the less often an item moves while a dict grows."""
+_SPARSE_BYTES = 256
+"""The memory per item above which a part is copied. A dict shrinks only when it gains keys, and a range may never gain one again."""
 
-_LOOKS = 4
-"""The number of parts that `extend` checks for having too many items. Any parts will do, since hashes spread evenly."""
-
-_LOADED_PARTS = 128
-"""The number of parts that a large container gets at once when it is loaded. Small parts cost little, and dividing much."""
-
-_MAX_PARTS = 1 << 20
+_key_of = itemgetter(0)
 
 
 class PartedDict:
-    """A dict whose items are in many dicts, by the lowest bits of their keys' hashes (extendible hashing). It has what containers need.
+    """A dict whose items are in many dicts, by ranges of keys. It has what containers need. Its keys must be comparable.
 
-    Invariant: `_parts` has a power of two slots, and a key is in the dict in the slot that the lowest bits of its hash name. A dict
-    is in all slots that agree in as many of the lowest bits as its keys do.
+    Invariant: `_parts[i]` holds the keys that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist. Setting and
+    deleting call nothing while parts, bounds and size disagree, since the stack can end at any call.
     """
 
-    __slots__ = ("_mask", "_parts", "_size")
+    __slots__ = ("_bounds", "_parts", "_size")
 
-    def __init__(self, items: dict[Any, Any], min_parts: int = 1) -> None:
-        """`min_parts` is a power of two."""
-        slots = max(min_parts, 1 << (2 * len(items) // PART).bit_length())
-        self._parts: list[dict[Any, Any]] = [{} for _ in range(slots)]
-        self._mask = slots - 1
-        self._size = len(items)
-        for key, value in items.items():
-            self._parts[hash((key,)) & self._mask][key] = value
+    def __init__(self, items: dict[Any, Any]) -> None:
+        self.clear()
+        self.extend(items.items())
 
     def __len__(self) -> int:
         return self._size
 
-    def __contains__(self, key: object) -> bool:
-        return key in self._parts[hash((key,)) & self._mask]  # the hash of a tuple has good lowest bits, that of an int has not
-
     def part(self, key: Any) -> dict[Any, Any]:
-        """Return the part that holds `key`, if the key is present. The caller may overwrite a present key's value there."""
-        return self._parts[hash((key,)) & self._mask]
+        """Return the part that holds `key`, if the key is present. The caller may overwrite a present key's value there.
+
+        Another replica may have these items in a plain dict, which looks up any hashable object. One without an order may even equal
+        a key, as a memoryview equals bytes. So all parts are searched for it.
+        """
+        try:
+            return self._parts[bisect_right(self._bounds, key)]
+        except RecursionError:
+            raise
+        except Exception:
+            return next((part for part in self._parts if key in part), {})
+
+    def __contains__(self, key: object) -> bool:
+        return key in self.part(key)
 
     def __getitem__(self, key: Any) -> Any:
-        return self._parts[hash((key,)) & self._mask][key]
+        return self.part(key)[key]
 
     def get(self, key: Any, default: Any = None) -> Any:
-        return self._parts[hash((key,)) & self._mask].get(key, default)
+        return self.part(key).get(key, default)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        slot = hash((key,)) & self._mask
-        part = self._parts[slot]
+        index = bisect_right(self._bounds, key)
+        part = self._parts[index]
         is_new = key not in part
         part[key] = value
         if is_new:
-            self._size += 1  # before any call, at which the stack could end
+            self._size += 1
             if len(part) > PART:
-                self._divide(slot)
+                self._halve(index)
+
+    def _halve(self, index: int) -> None:
+        pairs = sorted(self._parts[index].items(), key=_key_of)
+        middle = len(pairs) // 2
+        self._parts[index : index + 1] = [dict(pairs[:middle]), dict(pairs[middle:])]
+        self._bounds[index:index] = [pairs[middle][0]]
 
     def __delitem__(self, key: Any) -> None:
-        del self._parts[hash((key,)) & self._mask][key]
+        index = bisect_right(self._bounds, key)
+        part = self._parts[index]
+        del part[key]
         self._size -= 1
+        if not part and self._bounds:
+            del self._parts[index], self._bounds[index - 1 if index else 0]
+        elif part.__sizeof__() > _SPARSE_BYTES * len(part):
+            self._parts[index] = dict(part.items())
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self.parts())
+        return chain.from_iterable(self._parts)
 
     def items(self) -> Iterator[tuple[Any, Any]]:
-        return chain.from_iterable(part.items() for part in self.parts())
+        return chain.from_iterable(part.items() for part in self._parts)
 
-    def extend(self, items: Sequence[tuple[Any, Any]]) -> None:
-        """Add many items, whose keys must be missing. Parts are divided a few at a time, so some may have more than `PART` for a while."""
-        parts, mask = self._parts, self._mask
-        for key, value in items:
-            parts[hash((key,)) & mask][key] = value
-        self._size += len(items)
-        for key, _ in items[-_LOOKS:]:
-            slot = hash((key,)) & self._mask
-            if len(parts[slot]) > PART:
-                self._divide(slot)
-
-    def values_of(self, keys: Iterable[Any], default: Any) -> list[Any]:
-        """See the module's function `values_of`."""
-        parts, mask = self._parts, self._mask
-        return [parts[hash((key,)) & mask].get(key, default) for key in keys]
-
-    def map_values(self, convert: Callable[[list[Any]], Iterable[Any]]) -> PartedDict:
-        """See the module's function `map_values`."""
-        converted = {id(part): map_values(part, convert) for part in self.parts()}
-        result = copy(self)
-        result._parts = [converted[id(part)] for part in self._parts]
-        return result
+    def extend(self, items: Iterable[tuple[Any, Any]]) -> None:
+        """Add many items, whose keys must be missing. That is fast if they are greater than all present keys."""
+        pairs, last = sorted(items, key=_key_of), self._parts[-1]
+        if pairs and self._size and not (last and max(last) < pairs[0][0]):
+            for key, value in pairs:
+                self[key] = value
+            return
+        half = (PART + 1) // 2
+        first = max(0, half - len(last))
+        last.update(pairs[:first])
+        self._parts += [dict(pairs[start : start + half]) for start in range(first, len(pairs), half)]
+        self._bounds += [key for key, _ in pairs[first::half]]
+        self._size += len(pairs)
 
     def clear(self) -> None:
-        empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be iterating over these slots
-        self._parts, self._size = [empty[id(part)] for part in self._parts], 0
-
-    def parts(self) -> Iterator[dict[Any, Any]]:
-        """Yield each part once. The items may change meanwhile: a key that stays is in exactly one of the yielded parts.
-
-        So the next slot is found only when it is asked for, in the order of the reversed bits: there, the two halves of a dict follow each
-        other, and none that has been passed is met again.
-        """
-        slot = 0
-        while True:
-            part = self._parts[slot]
-            bit = self._bit(slot) >> 1
-            yield part
-            while slot & bit:
-                slot ^= bit
-                bit >>= 1
-            if not bit:
-                return
-            slot |= bit
+        self._parts: list[dict[Any, Any]] = [{}]
+        self._bounds: list[Any] = []
+        self._size = 0
 
     def pop_part(self) -> bool:
         """Drop one part, to free the dict in steps; it must not be used afterwards. Returns whether parts remain."""
-        del self._parts[-1:]
+        del self._parts[-1:], self._bounds[-1:]
         return bool(self._parts)
 
-    def _bit(self, slot: int) -> int:
-        """The lowest bit in which the hashes of a dict's keys may differ."""
-        parts, bit = self._parts, 1
-        while bit <= self._mask and parts[slot ^ bit] is not parts[slot]:
-            bit *= 2
-        return bit
 
-    def _divide(self, slot: int) -> None:
-        """Split one dict into `_WAYS`, by the next bits of the hashes."""
-        parts = self._parts
-        part = parts[slot]
-        bit = self._bit(slot)
-        while _WAYS * bit > len(parts):
-            if len(parts) == _MAX_PARTS:
-                return  # the hashes collide, so dividing would not help
-            parts += parts
-            self._mask = 2 * self._mask + 1
-        divided: list[dict[Any, Any]] = [{} for _ in range(_WAYS)]
-        for key, value in part.items():
-            divided[hash((key,)) // bit % _WAYS][key] = value
-        parts[slot & bit - 1 :: bit] = divided * (len(parts) // bit // _WAYS)  # in one step, since the stack can end in a loop
+type Items = dict[Any, Any] | PartedDict
 
 
-def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: Any) -> list[Any]:
-    """The values of many keys; `default` for each that is not there."""
-    return items.values_of(keys, default) if isinstance(items, PartedDict) else [items.get(key, default) for key in keys]
+def parts_of(items: Items, start: Any = None, stop: Any = None) -> list[dict[Any, Any]]:
+    """The dicts that may hold keys with `start` <= key < `stop`, in the order of their ranges. Within a dict, the keys have no order."""
+    if not isinstance(items, PartedDict):
+        return [items]
+    first = 0 if start is None else bisect_right(items._bounds, start)
+    return items._parts[first : None if stop is None else bisect_left(items._bounds, stop) + 1]
 
 
-def keys_in_bucket(items: dict[Any, Any] | PartedDict, bucket: int, buckets: int) -> list[Any]:
-    """The keys whose hash is `bucket` modulo `buckets`, a power of two. Only the parts that can hold such keys are searched."""
-    slots = items._parts[bucket & items._mask :: buckets] if isinstance(items, PartedDict) else [items]
-    parts, mask = {id(part): part for part in slots}.values(), buckets - 1
-    return [key for part in parts for key in part if hash((key,)) & mask == bucket]
+def values_of(items: Items, keys: list[Any], default: Any) -> list[Any]:
+    """The values of many keys, which must be in order; `default` for each that is not there."""
+    parts, bounds = (items._parts, items._bounds) if isinstance(items, PartedDict) else ([items], [])
+    values: list[Any] = []
+    while (start := len(values)) < len(keys):
+        index = bisect_right(bounds, keys[start])
+        end = bisect_left(keys, bounds[index], start + 1) if index < len(bounds) else None
+        values += map(parts[index].get, keys[start:end], repeat(default))
+    return values
 
 
-def map_values(items: dict[Any, Any] | PartedDict, convert: Callable[[list[Any]], Iterable[Any]]) -> Any:
+def map_values(items: Items, convert: Callable[[list[Any]], Iterable[Any]]) -> Any:
     """Return a copy of the same class with other values. `convert` gets the values of one part at a time."""
-    if isinstance(items, PartedDict):
-        return items.map_values(convert)
-    return dict(zip(items, convert([*items.values()]), strict=True))
+    if not isinstance(items, PartedDict):
+        return dict(zip(items, convert([*items.values()]), strict=True))
+    result = copy(items)
+    result._parts, result._bounds = [map_values(part, convert) for part in items._parts], [*items._bounds]
+    return result
 
 
-def enlarged(items: dict[Any, Any] | PartedDict, more: Sequence[tuple[Any, Any]]) -> dict[Any, Any] | PartedDict:
+def enlarged(items: Items, more: Sequence[tuple[Any, Any]]) -> Items:
     """Add `more`, whose keys must be missing, to `items`. Returns `items`, or a new PartedDict if one dict would be too large."""
     if type(items) is dict and len(items) + len(more) > LARGE:
-        items = PartedDict(items, _LOADED_PARTS)
+        items = PartedDict(items)
     if isinstance(items, PartedDict):
         items.extend(more)
     else:

@@ -16,9 +16,6 @@ keep_whole(__name__)
 
 _MAX_CHUNK = 512
 
-_MAX_BUCKET, _NEW_BUCKET = 2_048, 256
-"""The number of keys at which a bucket of a `BucketSort` is split, and in each bucket that results."""
-
 _FREED_AT_ONCE = 8_192
 """The most keys that one call of `free` drops. Each takes a cache miss, so five million at once would take tenths of a second."""
 
@@ -147,49 +144,3 @@ class OrderedKeys:
     def _find(self, key: Any) -> tuple[int, int]:
         chunk_index = bisect_right(self._bounds, key)
         return chunk_index, bisect_left(self._chunks[chunk_index], key)
-
-
-class BucketSort:
-    """Sorts the distinct keys of many `parts` into `order`, in steps whose length does not depend on the number of parts.
-
-    A step copies one part, distributes its keys over buckets by range, or sorts one bucket. Invariant: `_buckets[i]` holds the keys
-    that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist.
-    """
-
-    def __init__(self, parts: Iterable[Iterable[Any]]) -> None:
-        self.order = OrderedKeys()
-        self._parts = iter(parts)
-        self._pending: list[Any] = []  # the rest of the current part, which may change between two steps
-        self._buckets: list[list[Any]] = [[]]
-        self._bounds: list[Any] = []
-
-    def step(self) -> bool:
-        """Do the next step. Returns False if there is none, and `order` is complete."""
-        if self._pending:
-            self._distribute()
-        elif (part := next(self._parts, None)) is not None:
-            self._pending = list(part)
-        elif self._buckets:
-            self.order.extend(self._buckets[0])
-            del self._buckets[0], self._bounds[:1]
-        else:
-            return False
-        return True
-
-    def _distribute(self) -> None:
-        pending, buckets, bounds = self._pending, self._buckets, self._bounds
-        for _ in range(min(len(pending), _MAX_BUCKET)):
-            key = pending.pop()
-            bucket = buckets[index := bisect_right(bounds, key)]
-            bucket.append(key)
-            if len(bucket) == _MAX_BUCKET:
-                bucket.sort()
-                buckets[index : index + 1] = [bucket[start : start + _NEW_BUCKET] for start in range(0, _MAX_BUCKET, _NEW_BUCKET)]
-                bounds[index:index] = bucket[_NEW_BUCKET::_NEW_BUCKET]
-                return
-
-    def free(self) -> bool:
-        """As `OrderedKeys.free`, whether the sort is complete or not."""
-        count = _FREED_AT_ONCE // _MAX_BUCKET
-        del self._buckets[-count:], self._bounds[-count:]
-        return bool(self._buckets) or self.order.free()
