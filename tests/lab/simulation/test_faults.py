@@ -31,6 +31,7 @@ DISK = DiskTimes(Delay("constant", 10_000), Delay("constant", 30_000))
 ELSEWHERE = (
     "edit",
     "harmless_edit",
+    "rolling_edit",
     "edited_crash",
     "attacker",
     "old_copy",

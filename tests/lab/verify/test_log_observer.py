@@ -72,7 +72,8 @@ class Cluster:
     def __init__(self) -> None:
         self.replicas = [FakeReplica() for _ in range(3)]
         self.committed: list[int] = []
-        self.observer = LogObserver(cast(list[Replica], self.replicas), NullMachine, lambda position, *_: self.committed.append(position))
+        replicas = cast(list[Replica], self.replicas)
+        self.observer = LogObserver(replicas, lambda _: NullMachine(), lambda position, *_: self.committed.append(position))
 
     def begin_again(self, index: int, replica: FakeReplica, remembers: bool = False) -> None:
         self.replicas[index] = replica
