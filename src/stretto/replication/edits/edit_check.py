@@ -6,6 +6,7 @@ stop the replica, but their writes may differ unless a stored write digest confi
 """
 
 from collections.abc import Collection
+from typing import Any
 
 from stretto.core.cluster_version import Since
 from stretto.core.node import Message
@@ -15,6 +16,7 @@ from stretto.core.write_digest import writes_in
 from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import EventHistory, Outcome, effect_in
+from stretto.replication.rsm.schema import is_edited
 
 
 class EditCheck(Part):
@@ -65,8 +67,17 @@ class EditCheck(Part):
         """Only code that has come from before release 0.9 with its clock, and is unedited since, keeps the excuse."""
         if self._code is None:
             return False
-        is_edited = self.stored_fingerprint != self.fingerprint if self.stored_fingerprint else self._code.accepts_edit
-        return self._was_strict or is_edited or not self._code.clock_warnings()
+        is_changed = self.stored_fingerprint != self.fingerprint if self.stored_fingerprint else self._code.accepts_edit
+        return self._was_strict or is_changed or not self._code.clock_warnings()
+
+    def switch_upgrades(self) -> bool:
+        code, version = self._code, self.state.configuration.version
+        return code is not None and self.state.is_applier and code.version_at_switch(version, durable=self.port.durable) > version
+
+    def conversion_bytes(self) -> int:
+        state = self.state
+        converts = self.switch_upgrades() or (state.is_applier and is_edited(state.configuration, state.machine))
+        return max(1, state.estimate_checkpoint_bytes()) if converts else 0
 
     def container_warning(self) -> str:
         return "" if self._code is None else self._code.container_warning(self.state.loaded_layout)
@@ -107,3 +118,9 @@ class EditCheck(Part):
             self.port.persist(self.outcome())
         if not self._has_begun:
             self._has_begun, self._first_view_after = True, self.state.log.last
+            if self._code is not None:
+                self._code.label.fix(self.state.own_code)
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {} if self._code is None else {"is_label_given": bool(self._code.label.given), "accepted": sorted(self._code.accepted)}
