@@ -12,7 +12,7 @@ from stretto.core.config import Limits
 from stretto.core.state_machine import FAILURE
 from stretto.core.timers import HELD_SUFFIX
 from stretto.replication.records import RECORDS
-from stretto.replication.rsm.schema import has_edited_records
+from stretto.replication.rsm.schema import has_edited_records, normalize
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.system.gc_policy import without_full_collections
 from stretto.services.changes.write_digest import stored_bytes
@@ -49,7 +49,7 @@ def rehearse(backup: Path, machine: ServiceMachine, *, upgrades: bool) -> Costs:
         loading_s, peak_bytes = time.process_time() - began_s, machine.estimate_size()
         if has_edited_records(state.configuration, machine):
             peak_bytes += machine.normalization_bytes()
-            machine.normalize()
+            normalize(machine, state.configuration)
         pause_s = time.process_time() - began_s + (_LOADS_IN_PAUSE - 1) * loading_s
         changes = []
         if upgrades and machine.version < machine.code_version:

@@ -10,8 +10,6 @@ No checksum can cover code that runs while a value is decoded, since that may ca
 import sys
 from collections.abc import Mapping
 from enum import EnumType
-from inspect import getattr_static
-from types import MemberDescriptorType
 from typing import Any, get_origin
 from zlib import crc32
 
@@ -23,9 +21,7 @@ from stretto.core.platforms import PLATFORM
 from stretto.services.encoded_containers import mutable_type_of
 from stretto.services.undo_log import Container
 from stretto.services.values.models import ModelUnion, expand, is_model
-
-_HOOKS = ("__post_init__", "__attrs_attrs__")
-"""The attributes of a record whose decoding runs its own code. An attrs class may have validators too."""
+from stretto.services.values.record_hooks import runs_code
 
 
 class _RunsCode(Exception):
@@ -77,15 +73,10 @@ def _describe_attributes(part: msgspec.Struct, records: list[Any]) -> Any:
 def _class_options(record: Any) -> Any:
     """What decides the encoding of a record besides its description by msgspec."""
     kind = get_origin(record.cls) or record.cls
-    if any(hasattr(kind, hook) for hook in _HOOKS):
+    if runs_code(record):
         raise _RunsCode
     if is_model(kind):
-        if not kind.__setstate__.__module__.startswith("pydantic."):
-            raise _RunsCode
         return sys.modules["pydantic"].VERSION, kind.model_config.get("extra")
     if isinstance(record, inspect.DataclassType):
-        attributes = (getattr_static(kind, field.name, None) for field in record.fields)
-        if any(hasattr(each, "__get__") and not isinstance(each, MemberDescriptorType) for each in attributes):  # such as a property
-            raise _RunsCode
         return bool(kind.__dictoffset__)
     return isinstance(record, inspect.StructType) and kind.__struct_config__.omit_defaults
