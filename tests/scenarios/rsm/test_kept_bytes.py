@@ -1,4 +1,4 @@
-"""A start keeps the bytes of stored values only if it would encode them alike."""
+"""A start, a transfer and a restore keep the bytes of stored values only if they would encode them alike."""
 
 from dataclasses import replace
 
@@ -7,7 +7,10 @@ import pytest
 
 from stretto import catalog
 from stretto.core.cluster_version import CLUSTER_VERSION, Since
-from stretto.replication.messages import CheckpointChunk, StoredChunk
+from stretto.core.config import Limits
+from stretto.replication.messages import StoredChunk
+from stretto.replication.rsm.checkpoint import Assembly, without_sessions
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.codec import ServiceCodec
 from stretto.services.edits import encodings
 from stretto.services.service import ServiceMachine
@@ -155,14 +158,45 @@ def test_a_model_keeps_its_bytes_unless_pydantic_or_its_options_change(sources, 
     assert checksums(sources, source)["notes"] != before
 
 
-def test_a_checkpoint_from_other_replicas_is_never_kept_as_it_is(sources, encoded):
-    """Its later chunks may come from a replica with other options than the first chunk's."""
-    cluster, chunks = Cluster(sources.load(SOURCE), 3), []
+def test_a_transfer_encodes_no_value(sources, encoded):
+    cluster = Cluster(sources.load(SOURCE), 3)
     for index in range(3):
         cluster.stop(index)
     cluster.ports[2].records = []
     for index in range(3):
         cluster.restart(index)
-    cluster.run(3 * SETTLED_NS, lambda flight: chunks.append(flight.message) is None)
-    assert {chunk.encoding for chunk in chunks if isinstance(chunk, CheckpointChunk)} == {b""}
-    assert kinds(encoded) == {"Order", "Note"}
+    cluster.run(3 * SETTLED_NS)
+    assert cluster.replicas[2].state.machine.snapshot() == cluster.replicas[0].state.machine.snapshot()
+    assert encoded == []
+
+
+def chunks_of(service, room):
+    state, cursor, chunks = Cluster(service).replicas[0].state, b"", []
+    state.request_checkpoint(state.committed)
+    while cursor is not None:
+        if chunk := state.read("test", state.checkpoint, cursor, room):
+            chunks.append(chunk)
+            cursor = chunk.following
+    return state.machine.snapshot(), chunks
+
+
+def restored(service, chunks):
+    state, assembly = ReplicatedState.at_first(ServiceMachine(service), Limits()), Assembly()
+    state.begin_with(bytes(16), [without_sessions(chunk, assembly) for chunk in chunks])
+    return state.machine.snapshot()
+
+
+def test_a_restore_encodes_no_value(sources, encoded):
+    snapshot, chunks = chunks_of(service := sources.load(SOURCE), 20)
+    assert restored(service, chunks) == snapshot
+    assert encoded == []
+
+
+@pytest.mark.parametrize("other", ["other options", b"", b"\x92\x01\x81\xa1\xff\x01"], ids=["other options", "none", "malformed"])
+def test_no_bytes_are_kept_of_later_chunks_with_another_encoding(sources, other):
+    """A transfer may go on at a replica with other code, or with release 0.9, which sends no encoding."""
+    snapshot, chunks = chunks_of(service := sources.load(SOURCE), 20)
+    their_snapshot, theirs = chunks_of(sources.load(SOURCE.replace("omit_defaults=True", "omit_defaults=False")), 20)
+    first = msgspec.structs.replace(theirs[0], encoding=chunks[0].encoding)  # it holds no value
+    rest = [msgspec.structs.replace(chunk, encoding=other) if isinstance(other, bytes) else chunk for chunk in theirs[1:]]
+    assert restored(service, [first, *rest]) == snapshot != their_snapshot

@@ -1,8 +1,11 @@
-"""Decides whether a start may keep the bytes of stored values, instead of decoding and encoding each one.
+"""Decides whether a load may keep the bytes of stored values, instead of decoding and encoding each one.
 
 Kept bytes must be those that this process would write. Otherwise the replicas' digests would differ, and a query that reads an old value
-would seem to change it. The layout and the schema do not suffice, since they overlook options such as `omit_defaults`. So a replica stores,
-with its own checkpoints, a checksum for each container of everything that decides those bytes.
+would seem to change it. The layout and the schema do not suffice, since they overlook options such as `omit_defaults`. So each chunk of a
+checkpoint has, for each container, a checksum of everything that decides those bytes at its writer.
+
+Release 0.9 trusts the first chunk alone, although the next may come from another replica. It keeps no bytes of a later release, since the
+checksums cover the newest cluster version.
 
 No checksum can cover code that runs while a value is decoded, since that may call any library. Such a container has none.
 """
