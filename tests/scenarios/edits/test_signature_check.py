@@ -1,9 +1,8 @@
-"""A replica whose types differ from those of a serving majority is refused before it logs a call."""
+"""While no code is named, a replica whose types differ from those of a serving majority is refused before it logs a call."""
 
 import pytest
 
 from stretto import catalog
-from stretto.core.cluster_version import CLUSTER_VERSION
 from stretto.core.protocol import Start
 from stretto.replication.edits.signature_check import describe_difference
 from stretto.replication.group import Status
@@ -19,8 +18,9 @@ NOTED = with_field(PLAIN, 'note: str = ""')
 
 
 @pytest.fixture(autouse=True)
-def _at_newest_version(monkeypatch):
-    monkeypatch.setattr("stretto.testing.stage.BOOTSTRAP", Start(bootstrap=True, cluster_version=CLUSTER_VERSION))
+def _at_version_8(monkeypatch):
+    """The last one that names no code."""
+    monkeypatch.setattr("stretto.testing.stage.BOOTSTRAP", Start(bootstrap=True, cluster_version=8))
 
 
 class Cluster(Stage):

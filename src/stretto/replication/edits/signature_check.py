@@ -5,6 +5,8 @@ the calls that it missed, with the outcomes of its edited types. After it stops,
 
 So the first request of a start, GetWritten or GetIncarnations, carries a checksum of the signature. A peer with another one adds its own to
 the reply. The replica stops if f+1 peers serve with another signature. Peers that do not serve may be about to get the same edit.
+
+The check ends once the cluster names its code: a replica with other code then executes no call.
 """
 
 from collections.abc import Iterable, Sequence
@@ -36,7 +38,7 @@ class SignatureCheck:
 
     def reply_to(self, checksum: int) -> Signature | None:
         """Our signature, unless the request shows that the sender has the same."""
-        if self._machine is None or checksum in (0, self.checksum()):
+        if self._machine is None or self._state.configuration.code or checksum in (0, self.checksum()):
             return None
         version = self._state.configuration.version
         return Signature(version, self._machine.signature(version), is_serving=self._group.status is Status.NORMAL)
