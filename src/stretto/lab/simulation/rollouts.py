@@ -5,7 +5,7 @@ with `previous`, a new label, or any earlier edition, even one that the judge mu
 
 Once the faults are healed, a cluster of the default protocol must often serve as it was left, if it has an executor. Then the operator
 gives all replicas one edition that the judge must accept. It must become active, and each replica must have the checkers' data.
-`stretto.lab.verify.executions` has the checks of safety.
+`stretto.lab.simulation.executions` has the checks of safety.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,16 +13,16 @@ from random import Random
 from typing import Any, NamedTuple, cast
 
 from stretto.core.code_names import checksum_of, name_of
-from stretto.core.code_starts import methods_without_effects
-from stretto.core.node import Address
+from stretto.core.code_starts import StoredCode, may_set_aside, methods_without_effects, objection_to_start
+from stretto.core.node import Address, Message
 from stretto.core.state_machine import StateMachine
-from stretto.core.user_code import user_code_of
+from stretto.core.user_code import UserCode
 from stretto.lab.models.editions import FIELDS, EditableMachine, Edition, Fees, Flaw
 from stretto.lab.simulation.edits import TooManyLost
-from stretto.lab.simulation.lifecycle import Lifecycle
+from stretto.lab.simulation.executions import ExecutionObserver
+from stretto.lab.simulation.lifecycle import NORMAL, Lifecycle, status_of
 from stretto.lab.simulation.world import Machine, World
 from stretto.lab.support.distributions import log_uniform
-from stretto.lab.verify.executions import ExecutionObserver
 from stretto.lab.verify.violation import Violation
 
 MAX_RISES = 3
@@ -34,6 +34,9 @@ EDITS = ("method", "field", "dropped field", "upgrade", "flawed upgrade", "label
 _FLAWS: tuple[Flaw, ...] = ("always", "data", "time", "random")
 _SHARE_OF_EDITS, _SHARE_OF_PREVIOUS, _SHARE_OF_WAITS = 0.6, 0.4, 0.5
 """The shares of runs that have a certain one of the `EDITS`, that raise versions by `previous`, and that must serve as they were left."""
+
+_SHARE_OF_SILENCE = 0.2
+"""The share of starts that reach no peer."""
 
 _LIBRARY_FEE = 1_000
 """What an update of a library adds to each fee."""
@@ -51,6 +54,23 @@ class RolloutOptions(NamedTuple):
     """Whether replicas may have different editions. Otherwise only methods are edited, while all replicas are down."""
     has_disks: bool
     serves_beside_appliers: bool
+
+
+class _Peer(NamedTuple):
+    """See `stretto.core.code_starts.Peer`."""
+
+    is_normal: bool = False
+    committed: int = 0
+    own_code: str = ""
+    active_code: str = ""
+    accepted: Sequence[str] = ()
+    description: bytes = b""
+
+
+def _peer(host: Machine) -> _Peer:
+    state = host.node.state
+    active, accepted = state.configuration, sorted(state.user_code.accepted)
+    return _Peer(status_of(host) == NORMAL, state.committed, state.own_code, active.code, accepted, active.description)
 
 
 def newest_edition(first: EditableMachine, seed: str) -> Edition:
@@ -91,16 +111,15 @@ class Rollouts:
         self._names: dict[Edition, str] = {}  # of all editions so far
         self.wanted = self.active = self._added(Edition(label="0" if "label" in self._edits else ""))
         """The edition that the operator rolls out, and the one that the committed log names."""
-        self._files: dict[Address, Edition] = {}  # what the next start loads; the first edition if the machine is missing here
-        self._processes: dict[Address, Edition] = {}
+        self._files = dict.fromkeys(world.group, self.active)  # what the next start loads
+        self._processes = dict(self._files)
+        self._starts: dict[Address, tuple[UserCode, StoredCode]] = {}  # the last judged one on each machine
         self.executions.activate(self.active, self._names[self.active])
 
     # Editions
 
     def _added(self, edition: Edition) -> Edition:
-        code = user_code_of(self._reference.of_edition(edition))
-        assert code is not None
-        self._names[edition] = name_of(code.checksum, edition.label)
+        self._names[edition] = name_of(self._reference.of_edition(edition).code.checksum, edition.label)
         return edition
 
     def turn(self) -> str:
@@ -154,21 +173,42 @@ class Rollouts:
 
     # Processes
 
-    def machine_at(self, address: Address, *, is_running: bool) -> StateMachine:
+    def admits(self, host: Machine, records: Sequence[Message]) -> bool:
+        """Load the machine's files, and judge the start as a real host does. After a refusal, the operator acts."""
+        edition = self._processes[host.address] = self._files[host.address]
+        machine = self._reference.of_edition(edition)
+        code, stored = machine.code, machine.stored_code_in(records)
+        if host.durable and (last := self._starts.get(host.address)) and last[0].checksum == code.checksum:
+            code.accepted |= last[0].accepted
+        self._starts[host.address] = code, stored
+        objection = objection_to_start(code, stored, self._ask_peers(host), lambda peer: peer.description, durable=host.durable)
+        if not objection or host.node is None:  # the checkers need a node of each member
+            return True
+        host.report("stopped", reason=objection)
+        return False
+
+    def _ask_peers(self, host: Machine) -> list[_Peer]:
+        is_cut_off = self._random.random() < _SHARE_OF_SILENCE
+        return [_Peer() if peer.crashed or is_cut_off else _peer(peer) for peer in self._peers_of(host)]
+
+    def machine_at(self, address: Address) -> StateMachine:
         """The state machine of a replica that is about to be built. A running process keeps its code for its next epoch."""
-        if not is_running:
-            self._processes[address] = self._files.get(address, next(iter(self._names)))
-        return self._observed(address, self._processes[address])
+        return self._observed(address, address)
 
     def observer_at(self, spare: Address, address: Address) -> StateMachine:
         """The state machine of a process that waits at `address` to become the member `spare`."""
         choices = (self.active, self.wanted) if self._options.is_rolling else (self.wanted,)
         self._files[spare] = self._processes[spare] = self._random.choice(choices)
-        return self._observed(address, self._processes[spare])
+        self._starts.pop(spare, None)
+        return self._observed(spare, address)
 
-    def _observed(self, address: Address, edition: Edition) -> StateMachine:
+    def _observed(self, member: Address, address: Address) -> StateMachine:
+        edition = self._processes[member]
         machine, added = self._reference.of_edition(edition), edition.fees.added + _LIBRARY_FEE * self._libraries
         self.executions.attach(address, machine, edition, self._names[edition], edition.fees._replace(added=added, assigned=added))
+        if member in self._starts:
+            code, judged = machine.code, self._starts[member][0]
+            code.replaces, code.accepted, code.accepts_loss = judged.replaces, judged.accepted, judged.accepts_loss
         return cast(StateMachine, machine)
 
     def twin_of(self, address: Address) -> StateMachine:
@@ -194,9 +234,18 @@ class Rollouts:
         return any((edition.fees.fields, edition.rises) != (own.fees.fields, own.rises) for edition in self._names)
 
     def _follow_refusal(self, host: Machine, _: Any) -> None:
-        if host.crashed:
+        """Raises TooManyLost if the replica sets its data aside while a disk has forgotten."""
+        lifecycle = self.lifecycle
+        if not host.crashed or host not in lifecycle.replicas:
+            return
+        if host.durable and host.address in self._starts and may_set_aside(*self._starts[host.address], self._ask_peers(host)):
+            if len(lifecycle.lost_state() | {host.address}) > lifecycle.max_lost:
+                raise TooManyLost
+            host.forget()
+            lifecycle.lose_state(host)
+        else:
             self._files[host.address] = self.active
-            self.lifecycle.restart(host)
+        lifecycle.restart(host)
 
     # The committed log
 
@@ -219,6 +268,7 @@ class Rollouts:
         """All replicas of the restored cluster have the active code."""
         self.wanted, self._is_finishing, self._has_served = self.active, False, False
         self._files = dict.fromkeys(self._world.group, self.active)
+        self._processes, self._starts = dict(self._files), {}
 
     # The end of a run
 
