@@ -1,10 +1,10 @@
 """The containers in a backup, part by part, with the description that reads them."""
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import redirect_stdout
 from functools import reduce
-from itertools import batched, islice
+from itertools import batched
 from operator import or_
 from pathlib import Path
 from typing import NamedTuple
@@ -30,7 +30,9 @@ lazy from stretto.services.definition import Service
 lazy from stretto.services.edits.describing import describe_containers
 lazy from stretto.testing.backups import LoadedBackup
 
-_ITEMS_IN_PART = 2_000
+_ITEMS_IN_PART = 1_000
+
+_decode_items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class Part(NamedTuple):
@@ -49,7 +51,7 @@ class BackupItems:
     """
 
     def __init__(self, file: Path) -> None:
-        self._file = file
+        self.file = file
         self.header = check(file)
         self.has_entries = False
         """Whether entries follow the last checkpoint."""
@@ -67,7 +69,7 @@ class BackupItems:
                     self.has_entries = record.position != self.header.position
 
     def _records(self) -> Iterator[Message]:
-        return read_records(self._file, reduce(or_, RECORDS), self.header)
+        return read_records(self.file, reduce(or_, RECORDS), self.header)
 
     @property
     def is_streamed(self) -> bool:
@@ -81,29 +83,38 @@ class BackupItems:
     def open(self) -> tuple[Description, Iterator[Part]]:
         """The parts of the declared containers, which come in the order of their names."""
         if self._description is not None and self.is_streamed:
-            return self._description, self._stored_parts()
+            return self._description, self._stored_parts(self._description)
         name = self.header.service
         with redirect_stdout(sys.stderr):  # the service may print
-            service(name)  # reports a class that cannot be replicated
+            try:
+                service(name)  # reports a class that cannot be replicated
+            except ConfigurationError as error:
+                why = "has entries after its checkpoint" if self.has_entries else "has no description that fits its data"
+                raise ConfigurationError(f"needs the service's code, since it {why}: {error.reason}", file=self.file) from None
             if not issubclass(found := service_class(name), Service):
-                raise ConfigurationError(f"is a backup of {name}, a plain state machine, which has no containers to show", file=self._file)
-            containers = LoadedBackup(self._file, found).containers()
+                raise ConfigurationError(f"is a backup of {name}, a plain state machine, which has no containers to show", file=self.file)
+            containers = LoadedBackup(self.file, found).containers()
             return describe_containers(containers), _loaded_parts(containers)
 
-    def _stored_parts(self) -> Iterator[Part]:
+    def _stored_parts(self, description: Description) -> Iterator[Part]:
         assembly = Assembly()
-        for index, record in enumerate(islice(self._records(), self._checkpoint.start, None), 1):  # the end checks the digest
-            if index > len(self._checkpoint) or not isinstance(record, StoredChunk):
-                continue
-            if segment := assembly.add(record.data, record.following):
-                yield from (Part(name, part, index / len(self._checkpoint)) for name, part in parts_in(segment.machine))
+        for index, record in enumerate(self._records()):  # to the end, where the digest is checked
+            if index in self._checkpoint and isinstance(record, StoredChunk) and (segment := assembly.add(record.data, record.following)):
+                done = (index - self._checkpoint.start) / len(self._checkpoint)
+                for name, part in parts_in(segment.machine):
+                    small = [part] if description.containers[name].kind == Cell.__name__ else _small_parts(_decode_items(part))
+                    yield from (Part(name, each, done) for each in small)
 
 
 def _loaded_parts(containers: Mapping[str, Container]) -> Iterator[Part]:
     for index, (name, container) in enumerate(containers.items()):
-        state = container.state()
-        for part in [state] if isinstance(container, Cell) else batched(state, _ITEMS_IN_PART, strict=False):
-            yield Part(name, encode(part), index / len(containers))
+        small = [encode(container.state())] if isinstance(container, Cell) else _small_parts(container.state())
+        yield from (Part(name, each, index / len(containers)) for each in small)
+
+
+def _small_parts(items: Iterable[object]) -> Iterator[bytes]:
+    """A chunk of small items takes fifty times its size once it is decoded and converted."""
+    return map(encode, batched(items, _ITEMS_IN_PART, strict=False))
 
 
 def parts_in(machine: bytes) -> list[tuple[str, msgspec.Raw]]:
