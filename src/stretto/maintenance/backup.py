@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import ExitStack
 from pathlib import Path
 lazy from collections.abc import Callable
 
@@ -13,18 +14,24 @@ lazy from stretto.catalog import protocol_for
 lazy from stretto.core.config import ClusterConfig
 lazy from stretto.core.membership import HostPort
 lazy from stretto.runtime.admin.metrics import status_or_silent
-lazy from stretto.storage.backup import BackupWriter
+lazy from stretto.storage.backup import BackupStream, BackupWriter, Header
 
 
 def make_backup(load: Callable[[], ClusterConfig], observer: HostPort | None, file: Path, reporter: Reporter) -> tuple[int, int]:
     """Write a backup. Returns its size in bytes and its position. `load` gives the configuration with the current members."""
+    with ExitStack() as stack:
+        return copy_cluster(load, observer, lambda header: stack.enter_context(BackupWriter(file, header)), reporter)
+
+
+def copy_cluster(
+    load: Callable[[], ClusterConfig], observer: HostPort | None, open_backup: Callable[[Header], BackupStream], reporter: Reporter
+) -> tuple[int, int]:
+    """As `make_backup`, to any file."""
     config, replica, target, cluster_id = choose_source(load, observer)
     asked = config if observer is None else config.observed_at(observer)
     began_s = time.monotonic()
-    with (
-        BackupWriter(file, header_for(config, cluster_id, target)) as writer,
-        reporter.progress("copying") as progress,
-    ):
+    writer = open_backup(header_for(config, cluster_id, target))
+    with reporter.progress("copying") as progress:
         try:
             asyncio.run(copy_state(asked, protocol_for(config).message_types, replica, target, writer, progress))
         except ClusterUnavailable:  # replies with a new cluster ID are ignored, so it looks like silence

@@ -19,7 +19,7 @@ lazy from stretto.runtime.admin.metrics import status_or_silent
 lazy from stretto.runtime.host.node_host import NodeHost
 lazy from stretto.runtime.net.sockets import open_client_sockets
 lazy from stretto.runtime.system.threads import aside
-lazy from stretto.storage.backup import BackupWriter, Header
+lazy from stretto.storage.backup import BackupStream, Header
 
 _TIMEOUT_SECONDS = 30.0
 """The longest time without progress, in seconds."""
@@ -64,7 +64,7 @@ async def copy_state(
     message_types: Sequence[type[Message]],
     source: int,
     target: int,
-    writer: BackupWriter,
+    writer: BackupStream,
     progress: Any,
     rescues: bool = False,
 ) -> None:

@@ -8,6 +8,7 @@ _EXTRA_OF = {
     "mpmath": "redis",
     "cryptography": "security",
     "aiohttp": "gateway",
+    "duckdb": "sql",
 }
 
 
