@@ -60,6 +60,8 @@ class MemoryFiles:
         self._count(f"sync {name}")
         self.synced[name] = len(self.files[name])
 
+    adopt = sync
+
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         self._count(f"replace {name}")
         self.files[name] = bytearray().join(chunks)

@@ -1,6 +1,7 @@
 """The store over files in memory: which records survive crashes, failures and damage."""
 
 from contextlib import suppress
+from itertools import count
 from random import Random
 from typing import ClassVar
 
@@ -8,8 +9,8 @@ import pytest
 from memory_files import OWNER, Crash, Item, MemoryFiles, numbers, opened
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.node import Ended, Message
-from stretto.core.streaming import find_records
+from stretto.core.node import Message
+from stretto.core.streaming import outlines_of, records_after
 from stretto.storage.contents import read_contents, segment_name
 from stretto.storage.files import Corrupt, StorageFailure
 from stretto.storage.format import FRAME_BYTES, HEADER_BYTES, Identity
@@ -41,14 +42,18 @@ def test_synced_records_are_there_in_the_next_incarnation() -> None:
     assert numbers(opened(files)) == [1, 2, 3, 5]
 
 
-def test_a_search_of_large_data_reads_it_only_for_a_class_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_search_of_large_data_reads_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.storage.store._MAX_DECODED_BYTES", 0)
+    monkeypatch.setattr(Item, "outline", lambda item: Item(item.number) if item.number % 2 else None)
     files = MemoryFiles()
-    write(opened(files), [1, 2])
+    write(opened(files), [1, 2, 3], text=b"large")
     records = opened(files).records
-    assert [(index, item.number) for index, item in find_records(records, Item)] == [(0, 1), (1, 2)]
-    monkeypatch.delattr(MemoryFiles, "view")
-    assert find_records(records, Ended) == []
+    with monkeypatch.context() as patch:
+        patch.delattr(MemoryFiles, "view")
+        assert outlines_of(records, Item) == [(0, Item(1)), (2, Item(3))]
+        rest = records_after(records, 0)
+        assert (len(rest), outlines_of(rest, Item)) == (2, [(1, Item(3))])
+    assert [*rest] == [Item(2, b"large"), Item(3, b"large")]
 
 
 def test_a_burst_costs_one_sync() -> None:
@@ -432,3 +437,53 @@ def test_a_large_directory_is_read_on_demand_and_later_damage_is_detected():
     files.files["checkpoint-0000000002"][-100] ^= 1
     with pytest.raises(Corrupt, match="has changed"):
         numbers(store)
+
+
+@pytest.fixture
+def stopped(monkeypatch):
+    """The files after an orderly stop, with a checkpoint that counts as large."""
+    monkeypatch.setattr("stretto.storage.store._MAX_DECODED_BYTES", 0)
+    opened(files := MemoryFiles()).replace([Item(1), Item(2)])
+    files.calls.clear()
+    return files
+
+
+def test_a_start_copies_a_large_checkpoint_only_if_records_follow_it(stopped):
+    store = opened(stopped)
+    assert numbers(store) == [1, 2]
+    assert stopped.calls == ["sync checkpoint-0000000002", "sync log-0000000002.seg", "replace log-0000000003.seg"]
+    assert 0 < store.found < store.written
+    write(store, [3])
+    assert numbers(opened(stopped)) == [1, 2, 3]
+    assert stopped.names() == ["checkpoint-0000000004", "log-0000000004.seg"]
+
+
+@pytest.mark.parametrize("torn", [b"", b"torn" * 9], ids=["empty segment", "torn segment"])
+def test_a_crash_around_a_start_without_a_copy_loses_nothing_that_was_synced(stopped, torn):
+    stopped.append(segment_name(2), torn)
+    for calls in count():
+        crashed, synced = stopped.copy(), [1, 2]
+        crashed.calls_left = calls
+        with suppress(Crash):
+            write(store := opened(crashed), [3])
+            synced = [1, 2, 3]
+            store.replace(map(Item, synced))
+            break
+        for seed in range(5):
+            assert numbers(opened(crashed.power_cut(Random(seed)))) in (synced, [1, 2, 3])
+    assert calls > 8
+    assert crashed.names() == ["checkpoint-0000000004", "log-0000000004.seg"]
+
+
+def test_any_damage_of_a_checkpoint_that_is_not_copied_is_refused_before_anything_changes(stopped):
+    name = "checkpoint-0000000002"
+    size, broken = len(stopped.files[name]), []
+    for offset in range(size):
+        broken += [damage(stopped, name, 8 * offset), cut := stopped.copy()]
+        del cut.files[name][offset:]
+    for files in broken:
+        with pytest.raises(Corrupt) as expected:
+            read_contents(files)
+        with pytest.raises(Corrupt) as raised:
+            opened(files)
+        assert (str(raised.value), files.calls) == (str(expected.value), [])

@@ -5,7 +5,8 @@ But a checkpoint only repeats the records before it. So the earlier snapshot, wi
 is longer, and is read like any other.
 
 That needs an unbroken row of segments. A start copies the segments that it finds into its checkpoint, and deletes them. After an orderly
-stop that is one empty segment, for which the snapshot has a stand-in. After a crash it holds calls, and the snapshots stay apart.
+stop that is one empty segment, for which the snapshot has a stand-in; beside a large checkpoint, it stays. After a crash it holds calls,
+and the snapshots stay apart.
 
 Directories are open descriptors, and all functions raise OSError.
 """
@@ -50,7 +51,7 @@ def is_continued(earlier: Ends, later: Ends) -> bool:
         return False
     if later.checkpoint_bytes <= HEADER_BYTES + FRAME_BYTES:  # an empty checkpoint discards the records before it
         return False
-    if first.generation == last.generation:  # no start lies between them
+    if first.generation == last.generation:  # no start has copied the checkpoint
         return first == last and earlier.last_bytes == HEADER_BYTES
     return first.generation == last.generation + 1 and first.former_end <= earlier.last_bytes
 
