@@ -1,4 +1,4 @@
-"""Deploys edits with `stretto deploy`, while calls store the number of the code that runs them, and return it.
+"""Rolls edits out, by `stretto deploy` and by plain restarts in turn, while calls store and return the number of the code that runs them.
 
 No such call may fail, and each must have stored exactly what it has returned, also after all later faults.
 """
@@ -7,6 +7,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,9 @@ import msgspec
 from stretto.core.errors import StrettoError
 from stretto.lab.models import kv_torture
 from stretto.lab.torture.load import Execute, Load
+from stretto.lab.torture.returning import RETURN_SECONDS
+from stretto.runtime.admin.member_status import MemberStatus
+from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.local.cluster import ClusterFailure, LocalCluster
 
 SERVICE = "tortured_project:Store"
@@ -32,8 +36,9 @@ class Store(StampedStore):
 _CODES_PER_VERSION = 3
 _SESSIONS = 8
 _THINK_S = 0.01
+_POLL_S = 0.05
 _AFTER_S = 0.1
-"""For how long the calls go on after the command has ended."""
+"""For how long the calls go on after the new code has become active."""
 
 
 class Project:
@@ -63,15 +68,16 @@ def own_project(directory: Path) -> Iterator[Project]:
 
 
 class DeployedCalls(msgspec.Struct):
-    """What became of the calls around all deployments.
+    """What became of the calls around all rollouts.
 
-    - `deployments`: the commands that have succeeded;
+    - `deployments`: the runs of `stretto deploy` that have succeeded; `rolling_restarts`: the edits that plain restarts have brought;
     - `failed`: the calls that ended with an error, except during an overload;
     - `lost`, `repeated`: those that were answered and have stored nothing, and those that have stored twice;
     - `changed`: those that have stored another code than they returned, or ran with an earlier one than had been deployed.
     """
 
     deployments: int = 0
+    rolling_restarts: int = 0
     answered: int = 0
     failed: int = 0
     lost: int = 0
@@ -92,22 +98,46 @@ class Deployer:
         self._results: list[int | None] = []  # by the number of the call; None without a result
 
     async def deploy(self, is_overloaded: Callable[[], bool]) -> None:
-        """Deploy the next edition. Raises ClusterFailure."""
+        """Roll the next edition out. Raises ClusterFailure."""
         over = asyncio.Event()
         callers = asyncio.gather(*(self._call_until(over, is_overloaded) for _ in range(_SESSIONS)))
         self._project.edit()
+        try:
+            await asyncio.to_thread(self._run_command if self._project.code % 2 else self._restart_in_turn)
+            await asyncio.sleep(_AFTER_S)
+        finally:
+            over.set()
+            await callers
+
+    def _run_command(self) -> None:
         command = [sys.executable, "-m", "stretto", "deploy", "--config", str(self._cluster.file)]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
-        self.calls.deployments += not done.returncode
-        await asyncio.sleep(_AFTER_S)
-        over.set()
-        await callers
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise ClusterFailure(f"stretto deploy: {done.stderr.strip().rpartition('\n')[2]}")
+        self.calls.deployments += 1
+
+    def _restart_in_turn(self) -> None:
+        """Do what a StatefulSet does, which knows no leader."""
+        replicas = range(self._cluster.config.n)
+        for index in reversed(replicas):
+            self._cluster.end(index)
+            self._cluster.restart(index)
+            self._await(index, "is not ready", lambda status: not status.why_not_ready)
+        for index in replicas:
+            self._await(index, "does not run the active code", lambda status: status.is_normal and not status.is_applier)
+        self.calls.rolling_restarts += 1
+
+    def _await(self, index: int, fault: str, condition: Callable[[MemberStatus], bool]) -> None:
+        deadline = time.monotonic() + RETURN_SECONDS
+        while not condition(status_or_silent(self._cluster.config, index)):
+            if time.monotonic() > deadline or self._cluster.state(index) != "running":
+                raise ClusterFailure(f"in a rolling restart with an edit, replica {index} {fault}: {self._cluster.last_line(index)}")
+            time.sleep(_POLL_S)
 
     async def _call_until(self, over: asyncio.Event, is_overloaded: Callable[[], bool]) -> None:
         while not over.is_set():
-            number, deployed, was_overloaded = len(self._results), self.calls.deployments, is_overloaded()
+            number, was_overloaded = len(self._results), is_overloaded()
+            deployed = self.calls.deployments + self.calls.rolling_restarts
             self._results.append(None)
             try:
                 code = self._results[number] = kv_torture.code_of(await self._load.call(self._client, kv_torture.stamp(number)))
