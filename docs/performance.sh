@@ -78,8 +78,9 @@ unset STRETTO_KEYS
 measure scale/measure.py 5000000
 run bench --values
 measure scale/start_cost.py 300000
-measure scale/deploy_pause.py 1000 20
-measure scale/deploy_pause.py 100000 20
+measure scale/deploy_pause.py both 100000 20
+measure scale/deploy_pause.py method 1000000 3
+measure scale/deploy_pause.py upgrade 1000 3
 measure scale/operation_cost.py "$(command -v python)"
 measure scale/order_cost.py
 measure scale/rise.py
