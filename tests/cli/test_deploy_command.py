@@ -18,7 +18,8 @@ from stretto.cli.main import run
 from stretto.client.connection import BaseConnection
 from stretto.core.errors import ClusterUnavailable
 from stretto.maintenance.backup import make_backup
-from stretto.runtime.admin.deployment import inspect_replica
+from stretto.maintenance.rollout import Rollout
+from stretto.runtime.admin.deployment import OrderedRestart, RestartOrder, inspect_replica
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.local.cluster import LocalCluster
 from stretto.runtime.net.ports import free_ports
@@ -149,12 +150,13 @@ def test_processes_keep_their_ids_leases_and_timers_and_an_observer_exits(projec
     holder, pids = project.run("call lock_holder door"), [each.path.read_text() for each in project.cluster.pid_files]
     said = project.deploy(DEARER, after_probe=lambda: project.run("call place_later rum 0.2"))
     assert "to 3 replicas" in said
+    assert "restarting replicas" not in said
     assert project.run("call place gin") == "20"  # the old code's default for the variable is gone
     wait_for(lambda: project.run("call fees").count(",") == 2, "the timer fires")
     assert project.run("call lock_holder door") == holder != "null"
     assert [each.path.read_text() for each in project.cluster.pid_files] == pids
     assert all(log.read_text().count("taken from the clocks") <= (log.stem == "replica-0") for log in Path().glob("replica-*.log"))
-    assert "deployed new code" in observer.communicate(timeout=60)[1]
+    observer.communicate(timeout=60)
     assert observer.returncode == 1
 
 
@@ -201,15 +203,31 @@ if "deploy" in sys.argv:
             os.kill(pid, signal.SIGKILL)
 
 
-def test_an_interrupted_switch_says_what_has_become_of_the_deployment(project, monkeypatch):
-    def interrupt(*arguments):
+def test_a_second_command_finishes_an_interrupted_one_and_an_exit_is_reported(project, monkeypatch):
+    def restart_one(self, indices, restart=Rollout._restart):
+        restart(self, indices)
         raise KeyboardInterrupt
 
-    project.start()
-    for step, outcome in [("status_or_silent", "nothing is deployed"), ("ask_leader", "the leader may have begun")]:
-        with monkeypatch.context() as patch:
-            patch.setattr(deploy, step, interrupt)
-            assert f"interrupted: {outcome}" in project.deploy(DEARER, status=130)
+    project.start("")
+    assert "that replica runs" in project.deploy(DEARER, "--without 2", status=2)
+    with monkeypatch.context() as patch:
+        patch.setattr(Rollout, "_restart", restart_one)
+        assert "interrupted. The old code is still active" in project.deploy(DEARER, status=130)
+    assert project.run("call place tea") == "1"
+    said = project.deploy(DEARER, status=1, after_probe=lambda: project.edit(DEFECTIVE))
+    assert "has exited or cannot be reached; see its log. The old code is still active" in said
+    assert project.run("call place rum") == "1"
+    project.edit(DEARER)
+    project.run("cluster up")
+    project.deploy(DEARER)
+    assert (project.run("call place gin"), project.run("call fees")) == ("20", "[1, 1, 20]")
+
+
+def test_another_protocol_restarts_all_replicas_at_once(project):
+    project.start("--protocol multipaxos")
+    project.run("call place tea")
+    assert "restarting replicas 0, 1, 2" in project.deploy(DEARER)
+    assert (project.run("call place rum"), project.run("call fees")) == ("20", "[1, 20]")
 
 
 def without_spare_memory(*arguments):
@@ -248,16 +266,19 @@ def test_bad_edits_are_refused_while_the_old_code_serves(project, monkeypatch):
         assert "MB more memory, and replica 0 has 0 MB to spare" in project.deploy(bulky, status=1)
         assert "the imports would need 5" in project.deploy(SHOP + "TABLE = b'x' * 55_000_000", status=1)
     with monkeypatch.context() as patch:
-        patch.setattr("stretto.maintenance.rehearsal._LOADS_IN_PAUSE", 1e9)
+        patch.setattr("stretto.maintenance.rehearsal._LOADS_IN_RESTART", 1e9)
         assert "warning: calls time out after" in project.deploy(DEARER, "--check")
     assert "no majority" in project.deploy(DEARER, "--without 0", status=2)
     project.run("keys client app")
+    process = inspect_replica(project.cluster.config, 0)[1].process
     with monkeypatch.context() as patch:
         patch.setenv("STRETTO_KEYS", "app.keys")
         assert "only an admin" in project.run("deploy", status=1)
         assert status_or_silent(project.cluster.config, 0).is_normal
         with pytest.raises(ClusterUnavailable, match="refused the request"):
             inspect_replica(project.cluster.config, 0, b"nonce")
+        restart = OrderedRestart(project.cluster.config, 0, RestartOrder(process))
+        wait_for(lambda: not restart.is_under_way(), "the order is refused")
     assert (project.run("call place tea"), project.starts()) == ("1", 1)
 
 
@@ -285,9 +306,11 @@ def test_a_loss_needs_consent_and_files_that_change_after_the_probe_are_reported
     assert "note: stored records, and those that old clients send, get a default: Order.note is new" in project.deploy(NOTED)
     assert project.deploy(SHOP, status=1).endswith("or add --accept-loss --break-clients\n")
     assert project.deploy(SHOP, "--accept-loss", status=1).endswith("or add --break-clients\n")
-    with monkeypatch.context() as patch:
-        patch.setenv("STRETTO_ACCEPT_LOSS", "0123abcd")
-        assert "limits losses to code 0123abcd" in project.deploy(SHOP, "--check --accept-loss", status=1)
+    old, new = project.deploy(SHOP, "--check", status=1).split("STRETTO_ACCEPT=")[1].strip().split("_")
+    for consent, status in [(f"{old}_{new}", 0), (f"{new}_{old}", 1)]:
+        with monkeypatch.context() as patch:
+            patch.setenv("STRETTO_ACCEPT", consent)
+            project.deploy(SHOP, "--check", status=status)
     said = project.deploy(SHOP, "--accept-loss --break-clients")
     assert "accepted by --accept-loss: stored values would be lost or misread: Order.note is gone (in orders)" in said
     assert "changed after the check" in project.deploy(DEARER, status=1, after_probe=lambda: project.edit(DEARER + "# later"))
@@ -323,19 +346,7 @@ def test_a_version_that_a_library_raises_is_rehearsed_and_active_before_the_firs
         said = project.deploy(source, status=1, after_probe=lambda: project.run('call place ""'))
     finally:
         sys.modules.pop("shop_library", None)
-    assert "`upgrade` has failed" in said
-
-
-def test_no_replica_refuses_defects_after_the_entry(project):
-    project.start()
-    assert "changed after the check" in project.deploy(DEARER, status=1, after_probe=lambda: project.edit(DEFECTIVE))
-    assert project.run("call place tea") == "1"
-    assert "fits the data" in project.deploy(DEFECTIVE, "--check")  # it is unchanged now
-    project.deploy(CONVERTED, status=1, after_probe=lambda: project.run('call place ""'))
-    project.edit(DEFECTIVE)
-    project.run("cluster down")
-    project.run("cluster up")
-    assert project.run("call fees") == "[1, 1]"
+    assert "replica 0 cannot run the new code" in said
 
 
 def test_going_back_to_code_with_a_defect_needs_the_consent_that_a_start_needs(project, monkeypatch):
@@ -356,6 +367,24 @@ def test_an_updated_library_is_deployed_with_unchanged_code(project, tmp_path_fa
     library.write_text("FEE = 30")
     project.run("deploy")
     assert (project.run("call place rum"), project.run("call fees")) == ("30", "[2, 30]")
+    assert "+2 to 1 replica" in project.run("deploy")
+
+
+def test_a_label_that_the_start_gives_is_kept(project, monkeypatch):
+    monkeypatch.setenv("STRETTO_LABEL", "shop:7")
+    project.start()
+    assert "restart the replicas one at a time with another label" in project.deploy(SHOP, status=1)
+    assert "+shop:7 to 1 replica" in project.deploy(DEARER)
+
+
+def test_a_version_that_replaces_a_previous_class_is_activated_only_with_consent(project):
+    second = SHOP.replace("class App(", "class First(") + SHOP[SHOP.index("class App(") :].replace("def fees", "def charges")
+    second += "\n    version, previous = 2, First\n"
+    project.start()
+    assert "version 2 waits for stretto upgrade" in project.deploy(second, "--check")
+    assert "add --break-clients" in project.deploy(second, status=1)
+    project.deploy(second, "--break-clients")
+    assert project.run("call charges") == "[]"
 
 
 def test_a_disk_without_space_for_the_final_checkpoint_refuses_the_deployment(project, monkeypatch):
@@ -379,36 +408,31 @@ def test_the_ballast_has_space_for_a_deployment_after_short_calls_that_store_muc
     assert (project.run("call place gin"), project.run("call fees")) == ("20", "[1, 20]")
 
 
-@pytest.mark.parametrize(
-    ("options", "service", "reason"),
-    [("--durability memory", "edited_app:App", "in memory"), ("", "stretto.apps.kv:KeyValueStore", "built in")],
-)
-def test_the_check_passes_where_nothing_can_be_deployed(project, options, service, reason):
-    project.start(f"--replicas 1 {options}", service)
-    assert reason in project.deploy("def (", "--check")
-    assert reason in project.deploy(DEARER, status=1)
+def test_the_check_passes_for_a_built_in_service(project):
+    project.start(service="stretto.apps.kv:KeyValueStore")
+    assert "built in" in project.deploy("def (", "--check")
+    assert "built in" in project.deploy(DEARER, status=1)
     project.run("cluster down")
-    assert reason in project.deploy(DEARER, "--check")
+    assert "built in" in project.deploy(DEARER, "--check")
 
 
-def test_the_check_passes_below_the_cluster_version_of_deployments(project, monkeypatch):
+def test_in_memory_the_check_refuses_what_a_start_would(project):
+    project.start("--replicas 1 --durability memory")
+    assert "fits the data" in project.deploy(DEARER, "--check")
+    assert "which no option accepts" in project.deploy(NOTED, "--check", status=1)
+    assert "in memory" in project.deploy(DEARER, status=1)
+    project.run("cluster down")
+    assert "nothing to check" in project.deploy(NOTED, "--check")
+
+
+def test_below_cluster_version_9_only_the_check_of_unchanged_source_passes(project, monkeypatch):
     project.start()
-    earlier = [msgspec.structs.replace(status_or_silent(project.cluster.config, 0), cluster_version=7)]
+    earlier = [msgspec.structs.replace(status_or_silent(project.cluster.config, 0), cluster_version=8)]
     monkeypatch.setattr(deploy, "statuses_of", lambda members: earlier)
-    assert "stretto upgrade --cluster" in project.deploy("def (", "--check")
-    assert "stretto upgrade --cluster" in project.deploy(DEARER, status=1)
-
-
-def test_a_replica_of_another_release_passes_only_the_check_of_unchanged_code(project, monkeypatch):
-    def of_release_9(*arguments):
-        status, inspection = inspect_replica(*arguments)
-        return status, msgspec.structs.replace(inspection, description=None)
-
-    project.start()
-    monkeypatch.setattr(deploy, "inspect_replica", of_release_9)
-    assert "fits the data" in project.deploy(SHOP, "--check")
+    monkeypatch.setenv("STRETTO_LABEL", "shop:8")
+    assert "source is unchanged" in project.deploy(SHOP, "--check")
     for source, options in [(SHOP, ""), (DEARER, "--check --accept-loss --break-clients")]:
-        assert "finish the upgrade of Stretto" in project.deploy(source, options, status=1)
+        assert "stretto upgrade --cluster" in project.deploy(source, options, status=1)
 
 
 def test_a_loss_that_only_the_data_shows_is_printed_and_needs_consent(project):
@@ -427,10 +451,7 @@ def test_after_a_late_failure_of_upgrade_the_old_files_bring_the_cluster_back(pr
     added = "super().__init__()\n        self.index, self.total = stretto.Map[str, int](), stretto.Cell[int](7)"
     said = project.deploy(CONVERTED.replace("super().__init__()", added), status=1, after_probe=lambda: project.run('call place ""'))
     assert "put the old files back" in said
-    assert "put the old files back" in project.run("status", status=1)
-    project.edit(SHOP)
-    project.run("cluster down")
-    project.run("cluster up")
+    assert "the data cannot be copied" in project.deploy(SHOP)
     assert project.run("call fees") == "[1, 1]"
     corrected = CONVERTED.replace("len(order.item)", "(1 + len(order.item))")
     counted = f"{corrected}        self.orders.update((key, Order('')) for key in (7, 8, 9))\n        del self.orders[1]\n"
@@ -442,37 +463,16 @@ def test_after_a_late_failure_of_upgrade_the_old_files_bring_the_cluster_back(pr
     assert "a version never falls" in project.deploy(SHOP, status=1)
 
 
-def test_a_replica_that_was_down_exits_with_the_old_files_and_keeps_its_data_with_the_new(project, start_python):
+def test_a_replica_that_was_down_keeps_its_data(project):
     project.start("")
-    for _ in range(2):  # a call's outcome reaches the disk with the next call
-        project.run("call place tea")
-        wait_for(lambda: len({status_or_silent(project.cluster.config, index).committed for index in range(3)}) == 1)
+    project.run("call place tea")
     project.kill(2)
     assert "--without 2" in project.deploy(DEARER, status=1)
-    project.deploy(DEARER, "--without 2")
-    project.edit(SHOP)
-    replica = start_python("-m", "stretto", "replica", "--index", "2", "--data", "replica-2.data")
-    assert "the files here are the previous ones" in replica.communicate(timeout=120)[1]
-    assert replica.returncode == 1
-    project.edit(DEARER)
+    assert "restarting replicas 0, 1" in project.deploy(DEARER, "--without 2")
     project.run("cluster up")
     assert "damaged data set aside" not in Path("replica-2.log").read_text()
     project.kill(0)
-    assert (project.run("call place rum"), project.run("call fees")) == ("20", "[1, 1, 20]")
-
-
-def test_a_replica_that_was_down_for_two_deployments_exits_with_its_old_files(project, start_python):
-    project.start("")
-    project.run("call place tea")
-    wait_for(lambda: len({status_or_silent(project.cluster.config, index).committed for index in range(3)}) == 1)
-    project.kill(2)
-    project.deploy(DEARER, "--without 2")
-    project.deploy(DEARER.replace('"20"', '"300"'), "--without 2")
-    project.edit(SHOP)
-    replica = start_python("-m", "stretto", "replica", "--index", "2", "--data", "replica-2.data")
-    wait_for(lambda: replica.poll() or status_or_silent(project.cluster.config, 2).deployment == 2, "the replica exits or serves")
-    assert replica.poll() == 1
-    assert "install the files that the other replicas run" in replica.communicate()[1]
+    assert (project.run("call place rum"), project.run("call fees")) == ("20", "[1, 20]")
 
 
 def test_a_backup_and_a_rewind_from_either_side_of_a_deployment_are_restored(project):

@@ -9,6 +9,8 @@ LABEL = "STRETTO_LABEL"
 """The environment variable by which a start gives its label."""
 ACCEPT = "STRETTO_ACCEPT"
 """The environment variable with the `consent_of` one edit."""
+ACCEPT_EDIT = "STRETTO_ACCEPT_EDIT"
+"""The environment variable that allows a loss. It holds a fingerprint, so a forgotten one does not cover the next edit."""
 
 _SEPARATOR = "+"
 

@@ -22,17 +22,23 @@ from stretto.services.service import ServiceMachine
 from stretto.services.undo_log import Container
 from stretto.storage.backup import check, read_records
 
-_LOADS_IN_PAUSE = 2
+_LOADS_IN_RESTART = 2
 """The time to write the final checkpoint, copy it at the start and load it, as a multiple of the time to load it."""
+_UPGRADES_IN_SWITCH = 2
+"""The leader tries `upgrade` on its final state before all replicas run it."""
 
 
 class Costs(NamedTuple):
     """What a replica will need, and what it will change."""
 
-    pause_s: float
-    """CPU time, without that for the import."""
+    restart_s: float
+    """The CPU time of a restart, without that for the import."""
+    conversion_s: float
+    """The CPU time for which the change of stored types or of the version holds calls."""
     peak_bytes: int
     """Memory for the state."""
+    upgrade_bytes: dict[bool, int]
+    """The further memory for `upgrade`, by whether a limit counts address space; empty if none runs."""
     changes: list[str]
     """A line for each container that the upgrade changes."""
 
@@ -50,17 +56,18 @@ def rehearse(backup: Path, machine: ServiceMachine, *, upgrades: bool) -> Costs:
         if has_edited_records(state.configuration, machine):
             peak_bytes += machine.normalization_bytes()
             normalize(machine, state.configuration)
-        pause_s = time.process_time() - began_s + (_LOADS_IN_PAUSE - 1) * loading_s
-        changes = []
+        conversion_s = time.process_time() - began_s - loading_s
+        changes, upgrade_bytes = [], {}
         if upgrades and machine.version < machine.code_version:
-            peak_bytes = max(peak_bytes, machine.estimate_size() + machine.upgrade_bytes(is_virtual=False))
+            upgrade_bytes = {is_virtual: machine.upgrade_bytes(is_virtual=is_virtual) for is_virtual in (False, True)}
+            peak_bytes = max(peak_bytes, machine.estimate_size() + upgrade_bytes[False])
             before, began_s = _checksums(machine), time.process_time()
             result = machine.change_version(machine.code_version, max(state.time_ns, time.time_ns()), 0)
             if result.startswith(FAILURE):
                 raise ServiceCodec(type(machine.service)).failure(result)
-            pause_s += time.process_time() - began_s
+            conversion_s += _UPGRADES_IN_SWITCH * (time.process_time() - began_s)
             changes = [*_changes(before, _checksums(machine))] or ["the upgrade changes no item"]
-    return Costs(pause_s, max(peak_bytes, machine.estimate_size()), changes)
+    return Costs(_LOADS_IN_RESTART * loading_s, conversion_s, max(peak_bytes, machine.estimate_size()), upgrade_bytes, changes)
 
 
 def _checksums(machine: ServiceMachine) -> dict[str, dict[int, int]]:

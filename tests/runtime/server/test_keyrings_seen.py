@@ -117,7 +117,7 @@ def test_the_start_is_refused_before_any_file_changes(machine, monkeypatch):
 @pytest.mark.thorough
 @pytest.mark.own_python
 def test_an_outdated_keyring_refuses_a_deployment_and_the_next_start(tmp_path, start_stretto):
-    """A deployment restarts all replicas at once."""
+    """A deployment restarts each replica, which would then stay down."""
 
     def stretto(line, succeeds=True):
         process = start_stretto(*line.split(), cwd=tmp_path)

@@ -1,7 +1,6 @@
 """The admin requests of `stretto deploy`: a replica describes its running code, probes the installed one, or restarts with that."""
 
 import socket
-from typing import Any
 
 import msgspec
 
@@ -25,8 +24,6 @@ class ProbeResult(msgspec.Struct, frozen=True):
 
     checksum: str = ""
     """See `stretto.core.code_names`."""
-    label: str = ""
-    """The one that the replica's start gives; empty for none."""
     start_s: float = 0.0
     """The CPU time until the import had ended."""
     error: str = ""
@@ -67,8 +64,8 @@ class Inspection(msgspec.Struct, frozen=True):
     """The sessions of keys whose calls would fail if it did."""
     is_limit_virtual: bool = False
     """Whether `spare_bytes` counts address space."""
-    description: Any = None
-    """See `UserCode.describe`. Release 0.9 sends another field instead."""
+    active_description: bytes = b""
+    """That of the configuration; empty unless a code is active."""
     process: str = ""
     """A nonce that each start draws, also in the same process."""
 
