@@ -81,7 +81,7 @@ def cells(output):
         ("SELECT count(*) FROM entries WHERE credits IN (SELECT value FROM fees)", [0]),
         ("SELECT round(sum(credits) * 0.5, 2), decimal_average(credits::DECIMAL(9, 6)) FROM entries", ["0.56", "0.561725"]),
         ("SET TimeZone = 'Europe/Oslo'; SELECT key_1, month(\"at\") FROM Entries ORDER BY key_2", ["007", 2, "007", 1]),
-        ("SELECT DISTINCT pin FROM entries", ["**********"]),
+        ("-- the secrets\nSELECT DISTINCT pin FROM entries", ["**********"]),
         ("SELECT * FROM Total_1, total_2", [1, 2]),
         ("SELECT count(credits) FROM empty", [0]),
         ("FROM reports", ["daily", 10**9 + 1, 0, 0, 0]),

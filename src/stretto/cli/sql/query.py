@@ -40,6 +40,7 @@ _STATUS_COLUMNS = (["Success"], ["Count"])
 
 _BATCH_ROWS = 2_048
 _POLL_S = 0.1
+_NICENESS = 10
 
 
 def query_backup(file: Path, query: str, form: str | None, *, owns_process: bool) -> None:
@@ -51,8 +52,10 @@ def query_backup(file: Path, query: str, form: str | None, *, owns_process: bool
         session.run(statements, form)
 
 
-def query_cluster(source: ConfigSource, query: str, form: str | None) -> None:
+def query_cluster(source: ConfigSource, query: str, form: str | None, *, owns_process: bool) -> None:
     """As `query_backup`. The copy has unmasked secrets, so it is a file without a name, and is gone before the query runs."""
+    if owns_process:
+        os.nice(_NICENESS)  # a replica on this machine gets the processors first
     with _session() as session:
         statements = session.parse(query)
         with TemporaryFile() as copy:
@@ -107,7 +110,7 @@ class _Session:
         tables = {each: Table(backup.reader, each, self._directory / f"{index}.jsonl") for index, each in enumerate(names)}
         file = self._directory / "service.duckdb"
         attach = f"ATTACH '{str(file).replace("'", "''")}' AS service"
-        self._database.execute(f"SET TimeZone = 'UTC'; {attach}; USE service")
+        self._database.execute(f"SET TimeZone = 'UTC'; SET threads = 1; {attach}; USE service")  # each thread would buffer its own rows
         texts: list[str] = []
         with ListProgress(prints_meanwhile=False) as progress:
             for container, items in backup.items(tables, progress):
@@ -117,7 +120,7 @@ class _Session:
                 texts += (f"{name}.{column}" for column in columns)
         for column in texts:
             STDERR.warn(f"{column} is text, since some of its numbers or times fit no SQL type; cast it")
-        self._database.execute(f"USE memory; DETACH service; {attach} (READ_ONLY); USE service")
+        self._database.execute(f"USE memory; DETACH service; {attach} (READ_ONLY); USE service; RESET threads")
         if os.name == "posix":
             file.unlink()
 
