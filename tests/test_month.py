@@ -108,7 +108,7 @@ def go_back_to_before_the_mistake(shop):
 
     histories = {member: shop.history(member) for member in shop.members}
     (mistake,) = {line["position"] for lines in histories.values() for line in lines if line.get("key") == "cron"}
-    later = {member: shop.run(f"log calls --since {mistake} --results", machines.data(member)) for member in shop.members}
+    later = {member: shop.listing(member, "--since", str(mistake), "--results") for member in shop.members}
     best = max(shop.members, key=lambda member: len(later[member]))
     (machines.folder / "later.jsonl").write_text(later[best])
     shop.run(f"backup rewind --before {mistake}", machines.data(best), "before.backup")
@@ -270,8 +270,13 @@ class RunningShop:
         items = json_lines(self.run("backup dump", backup))
         return callers_of(item["value"] for item in items if item["container"] in {"sales", "shipments"})
 
+    def listing(self, member, *options):
+        status, output, errors = self.machines.outcome("log", "calls", str(self.machines.data(member)), *options)
+        assert status == 0 or (status == 1 and "lacks the calls" in errors), errors
+        return output
+
     def history(self, member):
-        return json_lines(self.run("log calls", self.machines.data(member)))
+        return json_lines(self.listing(member))
 
 
 @pytest.fixture

@@ -15,13 +15,16 @@ from stretto import Cell, Map, Service, StrettoError, operation
 from stretto.catalog import protocol
 from stretto.cli.shared.output import STDERR
 from stretto.core.config import Limits
+from stretto.core.state_machine import encode
 from stretto.lab.simulation import run
 from stretto.lab.simulation.disk import Disk
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at
+from stretto.maintenance.history import END, Entry, Gap, Listing, Point, Restore, Rewind, first_position_at, is_call
+from stretto.maintenance.selection import Selection
 from stretto.maintenance.snapshots import DirectoryHistory
-from stretto.replication.records import request_of
+from stretto.maintenance.story import State, Story, Written
+from stretto.replication.records import effect_in, request_of
 from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.runtime.datadir.folding import end_log, ends_of, extend_log, is_continued, remove_superseded
@@ -226,6 +229,25 @@ def verifiable(directory, position):
     return position
 
 
+def check_story(directory, entries, committed, random, seen):
+    """The story of the cell has each call with an effect, and each of its values is the one that the replicas had at that position."""
+    since = Point(random.choice([0, *(each.position for each in entries)]))
+    story = Story(since, END, Selection("total", None))
+    found = [*story.read(DirectoryHistory(directory, None, STDERR).snapshots(since))]
+    calls = [each for each in entries if each.position >= since.position and each.results and is_call(each.request)]
+    traced = [(each.position, each.time_ns, each.results) for each in calls if effect_in(each.request) and each.description]
+    assert [(each.entry.position, each.entry.time_ns, each.entry.results) for each in found if isinstance(each, Written)] == traced
+    assert story.untraced or len(traced) == len(calls)
+    for each in found:
+        if isinstance(each, State | Written):
+            is_state = isinstance(each, State)
+            position, change = (each.point.position, each.change) if is_state else (each.entry.position, each.changes[max(each.changes)][0])
+            if (state := committed.get(position, (None,) * 3)[2]) is not None:
+                (machine := new_machine()).restore(state)
+                assert bytes(change.value) == encode(machine.service.total.value)
+                seen["story values"] += 1
+
+
 def check_directory(directory, committed, acknowledged, random, seen):
     """Returns the acknowledged calls that it lists, or reports as missing or as not known to be committed."""
     found, listing = listed(directory, Point(), new_machine)
@@ -262,6 +284,7 @@ def check_directory(directory, committed, acknowledged, random, seen):
             if state is not None:
                 assert rewound(directory, Point(position)) == (position, state)
                 seen["rewinds"] += 1
+    check_story(directory, entries, committed, random, seen)
     seen.update(type(each).__name__ for each in found)
     reported = [*(committed[position][0] for position in missing if position >= first), *listing.uncommitted]
     return {*calls, *(call for request in reported for call in request.operations)}
@@ -285,6 +308,6 @@ def test_each_acknowledged_call_is_listed_once_or_in_a_gap_and_each_rewind_is_ex
     for seed in range(SEEDS):
         print(f"seed {seed}; to replay it, run this test with STRETTO_SEEDS={seed + 1}")
         check_run(name, kind, seed, tmp_path / str(seed), seen)
-    assert all(seen[what] for what in (Entry.__name__, Gap.__name__, "rewinds", "folds"))
+    assert all(seen[what] for what in (Entry.__name__, Gap.__name__, "rewinds", "folds", "story values"))
     assert seen["refusals"] < seen["rewinds"] / 4
     assert seen[Restore.__name__] or kind != "members"

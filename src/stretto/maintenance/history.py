@@ -13,7 +13,8 @@ The records come in *snapshots*: a checkpoint, or the empty state, with the log 
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import NamedTuple, Protocol
+from functools import lru_cache
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -21,8 +22,9 @@ from stretto.core.cluster_version import unsupported
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
 from stretto.core.node import Message
-from stretto.core.state_machine import Copy, NullMachine, StateMachine, Undo, encode
+from stretto.core.state_machine import FAILURE, Copy, NullMachine, StateMachine, Undo, encode
 from stretto.core.write_digest import results_in, writes_differ, writes_in
+from stretto.maintenance.encoded_state import EncodedState
 from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configuration, Request, Results, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Outcome, RolledBack, effect_in, request_of
@@ -33,6 +35,8 @@ from stretto.replication.rsm.history_rules import DROPPED, conversion_of
 from stretto.replication.rsm.number_floor import PENDING
 from stretto.replication.rsm.query_results import with_queries
 from stretto.replication.rsm.state import ReplicatedState
+from stretto.replication.rsm.transition import transition
+from stretto.services.edits.description import Description, decode_description
 
 _MAX_UNCOMMITTED = 64
 """The number of entries that a replay commits together. That is faster than one at a time, but keeps their undo data."""
@@ -79,7 +83,7 @@ def origin_of(records: Iterable[Message]) -> tuple[bytes, Point]:
 
 def last_position_in(snapshot: Snapshot) -> int:
     """The last position that is known to be committed."""
-    return max((commit.position for commit in _Log(snapshot)), default=0)
+    return max((commit.position for commit in Commits(snapshot)), default=0)
 
 
 def _restored_ns(configuration: Configuration) -> int:
@@ -87,7 +91,7 @@ def _restored_ns(configuration: Configuration) -> int:
     return max(configuration.number_floor, 0) * 1_000
 
 
-class _Commit(msgspec.Struct, gc=False):
+class Commit(msgspec.Struct, gc=False):
     """Entries that were committed together, with the position, time and stored outcome of the last. A checkpoint is one without entries."""
 
     requests: list[Request]
@@ -107,7 +111,7 @@ class _Commit(msgspec.Struct, gc=False):
         return Point(self.position, self.time_ns)
 
 
-class _Log:
+class Commits:
     """Iterates the commits in a snapshot. `pending`: the entries after the last one.
 
     `on_chunk` gets the chunks of checkpoints, with the head once that has come. `on_reset` is called where the replica has begun again
@@ -125,7 +129,7 @@ class _Log:
         self._on_chunk = on_chunk
         self._on_reset = on_reset
 
-    def __iter__(self) -> Iterator[_Commit]:
+    def __iter__(self) -> Iterator[Commit]:
         pending, heads, fingerprint = self.pending, Heads(), ""
         done = committed = time_ns = 0
         for record in self._own_records():
@@ -139,7 +143,7 @@ class _Log:
                 for request in requests:
                     time_ns = max(time_ns, request.time_ns)
                 done = committed
-                yield _Commit(requests, done, time_ns, record.digest, fingerprint, previous_ns, is_repeated=bool(record.fingerprint))
+                yield Commit(requests, done, time_ns, record.digest, fingerprint, previous_ns, is_repeated=bool(record.fingerprint))
             elif type(record) is RolledBack:
                 del pending[record.position - done :]
             elif isinstance(record, StoredChunk):
@@ -148,7 +152,7 @@ class _Log:
                 if head and record.following is None:
                     pending.clear()
                     done, committed, time_ns = record.position, record.position, head.time_ns
-                    yield _Commit([], done, time_ns, record.outcome, fingerprint, is_restore=not head.log_bytes and done == 1)
+                    yield Commit([], done, time_ns, record.outcome, fingerprint, is_restore=not head.log_bytes and done == 1)
             elif type(record) is EpochBegan and not record.has_state:
                 pending.clear()
                 done = committed = time_ns = 0
@@ -181,6 +185,58 @@ class _NoService(NullMachine):
         pass
 
 
+class _EncodedService(_NoService):
+    """Stands in for the service where effects suffice. It is its own `Past` too, which reads the state as it is at the first `read`."""
+
+    def __init__(self) -> None:
+        self.state = self._arriving = EncodedState()
+        self._pieces: list[bytes] = []
+
+    def refill(self) -> _EncodedService:
+        self._arriving = EncodedState()
+        return self
+
+    def add(self, piece: bytes) -> None:
+        self._arriving.add(piece)
+
+    def finish(self) -> None:
+        self.state = self._arriving
+
+    def past(self) -> Any:
+        return self
+
+    def unread(self) -> _EncodedService:
+        return self
+
+    def note(self, undo: Undo) -> None:
+        pass
+
+    def free(self) -> bool:
+        return False
+
+    def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
+        self._pieces = self._pieces or self.state.pieces()
+        following = int(place or 0) + 1
+        return self._pieces[following - 1], b"%d" % following if following < len(self._pieces) else None
+
+
+@lru_cache(1)
+def _decoded(description: bytes) -> Description:
+    return decode_description(description)
+
+
+def configuration_after(present: Configuration, record: Request) -> Configuration:
+    """The configuration after such an entry, as far as that is known without code. An upgrade that has failed has an effect."""
+    if (wanted := configuration_in(record)) is None:
+        return present
+    version = present.version if _has_failed(record) else max(present.version, wanted.version)
+    return transition(present, wanted, version, ran_restored=False, is_first_entry=False).active
+
+
+def _has_failed(record: Request) -> bool:
+    return (effect := effect_in(record)) is not None and any(result.startswith(FAILURE) for result in effect.results)
+
+
 def is_call(request: Request) -> bool:
     """Whether it neither opens a session, nor changes the configuration, nor is empty, as the probes of an observer's lag are."""
     return request.session not in (OPEN_SESSION, CONFIGURATION) and any(request.operations)
@@ -204,19 +260,22 @@ class _Replay:
     """The state of a snapshot. Iterating it loads the checkpoints. The caller appends the entries of each commit, and then calls `end`."""
 
     def __init__(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> None:
-        self.log = _Log(snapshot, self._load, self._reset)
+        self.log = Commits(snapshot, self._load, self._reset)
         self._cluster_id = snapshot.cluster_id
         self._new_machine = new_machine
         self._large: dict[bytes, bytes] = {}  # the results of one entry, by their references
+        self._arriving_layout = b""
         self._reset()
 
-    def __iter__(self) -> Iterator[_Commit]:
+    def __iter__(self) -> Iterator[Commit]:
         for commit in self.log:
             self.executes = self.lacks_results = False
             yield commit
 
     def _reset(self) -> None:
         self._begin_with(0)
+        self.layout = b""
+        """That of the last checkpoint, or of a later effect; empty without a checkpoint."""
         self._versions: set[int] = set()  # of the service, from the checkpoint on
         self.state = ReplicatedState.at_first(self._new_machine(), Limits(), repeats=True)
         self.state.set_cluster_id(self._cluster_id)
@@ -233,8 +292,11 @@ class _Replay:
 
     def _load(self, chunk: StoredChunk, head: Head | None) -> None:
         self._versions = {head.configuration.version} if head else set()
+        if not chunk.cursor:
+            self._arriving_layout = chunk.layout
         if chunk.following is None:
             self._begin_with(chunk.outcome)
+            self.layout = self._arriving_layout
         try:
             self.state.replay(chunk)
         except msgspec.DecodeError as error:
@@ -253,6 +315,8 @@ class _Replay:
         elif results is not None and effect is not None:
             results = with_queries(effect.results, effect.queries)  # without a service, the state has ignored it
             self._large.update(effect.large)
+            if effect.layout is not None and self.layout:
+                self.layout = effect.layout.types
             self.lacks_results |= DROPPED in results
         elif results is not None:
             self.executes |= is_call(record)
@@ -266,16 +330,18 @@ class _Replay:
 
     def _configure(self, request: Request) -> Results | None:
         """Commit the configuration that is the last entry. It has no effect, so a conversion runs code."""
-        state, before = self.state, conversion_of(self.state.configuration, self.state.attempted)
+        state, present = self.state, self.state.configuration
+        before = conversion_of(present, state.attempted)
         if wanted := configuration_in(request):
             self._versions.add(wanted.version)
         self.commit()
         self.executes |= state.log.last > 1 and conversion_of(state.configuration, state.attempted) != before
-        if isinstance(state.machine, _NoService):
-            return (encode(state.configuration.version),)  # as if an upgrade had succeeded
-        return state.results_at(state.log.last)
+        if not isinstance(state.machine, _NoService):
+            return state.results_at(state.log.last)
+        state.configuration = configuration_after(present, request)
+        return effect.results if (effect := effect_in(request)) else (encode(state.configuration.version),)  # as if it had succeeded
 
-    def end(self, commit: _Commit) -> None:
+    def end(self, commit: Commit) -> None:
         """All entries of this commit have been appended."""
         is_trusted = self.lacks_results and self.has_stored_results
         self._stored_digest = results_in(commit.outcome)
@@ -300,27 +366,27 @@ class _Replay:
         if batch.restore_failure:
             raise StrettoError(f"this code cannot repeat the restore ({batch.restore_failure}); {self.remedy()}")
 
-    def remedy(self, commit: _Commit | None = None) -> str:
+    def remedy(self, commit: Commit | None = None) -> str:
         """The advice for code that cannot repeat the entries so far, or this commit. It names the code that could."""
         names = {"version": [*map(str, sorted(self._versions))], "fingerprint": self._codes(commit) if commit else []}
         known = [f"{kind} {', then '.join(each)}" for kind, each in names.items() if each]
         return "use the service's code, libraries and Python of that time" + (f" ({'; '.join(known)})" if known else "")
 
-    def _codes(self, commit: _Commit) -> list[str]:
+    def _codes(self, commit: Commit) -> list[str]:
         """The known fingerprints of the code whose entries were executed again, and of this commit's. Empty if there were only effects."""
         return [*filter(None, self._fingerprints | {commit.fingerprint: None})] if self._fingerprints or self.executes else []
 
-    def is_other_code(self, commit: _Commit) -> bool:
+    def is_other_code(self, commit: Commit) -> bool:
         """Whether one of those is not this code's."""
         code = self.state.user_code
         return code is not None and any(each != code.fingerprint for each in self._codes(commit))
 
-    def check_results(self, commit: _Commit) -> None:
+    def check_results(self, commit: Commit) -> None:
         """Raise StrettoError if code has given other results than the stored ones. `commit`: the last that has ended."""
         if self._fingerprints and not self.has_stored_results:
             raise self._difference("results", commit)
 
-    def check_state(self, commit: _Commit) -> None:
+    def check_state(self, commit: Commit) -> None:
         """As `check_results`, and for the data too. Without both write digests, only effects and the code of that time are trusted."""
         self.check_results(commit)
         own = self.state.outcome_at(commit.position)
@@ -331,7 +397,7 @@ class _Replay:
         if is_doubtful or writes_differ(own, commit.outcome):
             raise self._difference("data", commit)
 
-    def _difference(self, what: str, commit: _Commit) -> StrettoError:
+    def _difference(self, what: str, commit: Commit) -> StrettoError:
         fault = f"this code does not repeat the stored {what} of the calls up to position {commit.position}"
         remedy = self.remedy(commit)
         if not self._fingerprints:
@@ -364,6 +430,8 @@ class Entry(msgspec.Struct, gc=False):
     """For a configuration entry, the one that it replaces."""
     caller: str = ""
     """The name of the client's key, if its session has one."""
+    description: bytes = b""
+    """That of the code that has executed it, as the configuration holds it; empty if there is none."""
 
 
 class Restore(NamedTuple):
@@ -402,7 +470,7 @@ class Listing:
 
     def read(self, snapshot: Snapshot) -> Iterator[Entry | Restore | Gap]:
         """Yield what the next snapshot adds. Pass them oldest first, until `is_complete`."""
-        log = _Log(snapshot)
+        log = Commits(snapshot)
         for commit in log:  # executing is slow, so first look whether any entry is wanted
             is_undated = self._backup_ns is not None and self._since.position <= 1
             if commit.requests and commit.position > self.end.position and (is_undated or self._since.is_reached(*commit.end)):
@@ -413,7 +481,7 @@ class Listing:
                 return
         self.uncommitted = log.pending
 
-    def _pass(self, commit: _Commit) -> Iterator[Gap]:
+    def _pass(self, commit: Commit) -> Iterator[Gap]:
         """Move on to the end of a commit, none of whose entries is listed."""
         if commit.position <= self.end.position:
             return
@@ -422,7 +490,7 @@ class Listing:
             yield Gap(self.end, end)
         self.end, self.is_complete = end, self._until.is_reached(end.position + 1, end.time_ns)
 
-    def _replay(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> Generator[Entry | Restore | Gap, None, _Log]:
+    def _replay(self, snapshot: Snapshot, new_machine: Callable[[], StateMachine]) -> Generator[Entry | Restore | Gap, None, Commits]:
         replay = _Replay(snapshot, new_machine)
         for commit in replay:
             if not commit.requests:
@@ -447,7 +515,7 @@ class Listing:
                 self.end = commit.end
         return replay.log
 
-    def _append(self, replay: _Replay, commit: _Commit) -> Iterator[Entry | Restore]:
+    def _append(self, replay: _Replay, commit: Commit) -> Iterator[Entry | Restore]:
         """Append the entries of a commit, and yield those from `since` on that are new."""
         state, since = replay.state, self._since
         for position, request in enumerate(commit.requests, commit.position - len(commit.requests) + 1):
@@ -464,15 +532,16 @@ class Listing:
                 self._backup_ns = None
             if since.is_reached(position, time_ns):
                 record = state.sessions.record_for(request)
-                yield Entry(position, time_ns, request, results, replaced, record.opening.caller if record else "")
+                caller = record.opening.caller if record else ""
+                yield Entry(position, time_ns, request, results, replaced, caller, state.configuration.description)
 
 
 def _needs_code(found: Entry | Restore, replay: _Replay) -> bool:
     """Whether only code can give the results of an entry: a call without an effect, or an upgrade that may have failed."""
-    if not isinstance(found, Entry) or found.results is None:
+    if not isinstance(found, Entry) or found.results is None or effect_in(found.request) is not None:
         return False
     if found.configuration is None:
-        return is_call(found.request) and effect_in(found.request) is None
+        return is_call(found.request)
     wanted = configuration_in(found.request)
     return wanted is not None and found.position > 1 and wanted.version > found.configuration.version and not replay.has_stored_results
 
@@ -486,7 +555,7 @@ def first_position_at(snapshot: Snapshot, point: Point) -> int | None:
     The first entries of a cluster have no time, or that of its backup. They do not show that the cluster existed at an earlier time.
     """
     initial_ns = 0
-    for commit in _Log(snapshot):
+    for commit in Commits(snapshot):
         if commit.is_restore:
             initial_ns = commit.time_ns
         if point.is_reached(commit.position, commit.time_ns):
@@ -502,7 +571,8 @@ def first_position_at(snapshot: Snapshot, point: Point) -> int | None:
 class Rewind:
     """The state before the entry at `position`, which must come from `first_position_at`.
 
-    Effects need no code. The following rules are for entries without one, which are executed again.
+    After a checkpoint with a description, effects need no code, not even its types. The following rules are for entries without an
+    effect, which are executed again.
 
     Only the outcomes next to that state count. Earlier ones may be of the code before an accepted edit, and both digests are cumulative.
 
@@ -511,38 +581,76 @@ class Rewind:
     """
 
     def __init__(self, snapshot: Snapshot, position: int, new_machine: Callable[[], StateMachine]) -> None:
-        self._replay = _Replay(snapshot, new_machine)
+        self._snapshot = snapshot
         self._position = position
+        self._new_machine = new_machine
 
     def chunks(self, on_commit: Callable[[int], None] = lambda position: None) -> Iterator[StoredChunk]:
         """Yield a checkpoint without sessions. Raises StrettoError, possibly after the last chunk, if the replica had another state."""
-        replay, previous = self._replay, None
+        replay = _Replay(self._snapshot, _EncodedService)
+        if not self._apply_effects(replay, on_commit):
+            del replay  # with its state
+            yield from self._executed_chunks(on_commit)
+            return
+        for chunk in self._chunks_of(replay):
+            yield chunk if chunk.cursor else msgspec.structs.replace(chunk, layout=replay.layout)
+
+    def _count_in(self, commit: Commit) -> int | None:
+        """The number of a commit's entries before the position; None unless it has that position."""
+        count = self._position - 1 - (commit.position - len(commit.requests))
+        return count if 0 <= count < len(commit.requests) else None
+
+    def _apply_effects(self, replay: _Replay, on_commit: Callable[[int], None]) -> bool:
+        """Bring an `_EncodedService` to the position. Returns False as soon as that needs code."""
         for commit in replay:
-            count = self._position - 1 - (commit.position - len(commit.requests))  # of its entries before the position
-            if 0 <= count < len(commit.requests):
+            count, state = self._count_in(commit), replay.state
+            assert isinstance(state.machine, _EncodedService)
+            if commit.requests and not (replay.layout and state.configuration.description):
+                return False
+            for record in commit.requests[:count]:
+                results = replay.append(record)
+                if replay.executes:
+                    return False
+                if results is not None and (effect := effect_in(record)) is not None and effect.changes:
+                    state.machine.state.apply(effect.changes, _decoded(state.configuration.description))
+            if count is not None:
                 break
-            self._append(commit.requests)
+            replay.end(commit)
+            on_commit(commit.position)
+        return True
+
+    def _executed_chunks(self, on_commit: Callable[[int], None]) -> Iterator[StoredChunk]:
+        replay, previous = _Replay(self._snapshot, self._new_machine), None
+        for commit in replay:
+            if (count := self._count_in(commit)) is not None:
+                break
+            _append_all(replay, commit.requests)
             replay.end(previous := commit)
             on_commit(commit.position)
         if previous is not None:
             replay.check_state(previous)
-        self._append(commit.requests[:count])
+        assert count is not None
+        _append_all(replay, commit.requests[:count])
         is_unverified = replay.executes
         if is_unverified and (code := replay.state.user_code) and (code.fingerprint != commit.fingerprint or commit.is_repeated):
             raise StrettoError(
                 f"this code is not known to be that of position {self._position}, and the state there has no checksum to verify it;"
                 f" {replay.remedy(commit)}, or go back to the last state that has one, with --before {self._position - count}"
             )
+        yield from self._chunks_of(replay)
+        if is_unverified:
+            _append_all(replay, commit.requests[count:])
+            replay.end(commit)
+            replay.check_state(commit)
+
+    def _chunks_of(self, replay: _Replay) -> Iterator[StoredChunk]:
         replay.commit()
         replay.state.request_checkpoint(self._position - 1)
         assembly = Assembly()
         for chunk in replay.state.pieces():
             yield without_sessions(chunk, assembly)
-        if is_unverified:
-            self._append(commit.requests[count:])
-            replay.end(commit)
-            replay.check_state(commit)
 
-    def _append(self, requests: Iterable[Request]) -> None:
-        for request in requests:
-            self._replay.append(request)
+
+def _append_all(replay: _Replay, requests: Iterable[Request]) -> None:
+    for request in requests:
+        replay.append(request)

@@ -22,11 +22,12 @@ _REDRAW_S = 0.2
 def write_state_before(config: ClusterConfig, directory: Path, before: int | datetime, file: Path, reporter: Reporter) -> tuple[int, int]:
     """Write a backup of the state before a position or a time. Returns its size and its position. Raises StrettoError."""
     with redirect_stdout(sys.stderr), reporter.progress("searching") as progress:  # the service may print
-        new_machine, history = service(config.service), DirectoryHistory(directory, config, reporter)
+        history = DirectoryHistory(directory, config, reporter)
         snapshot, position = _find(history, directory, before)
         if reason := history.distrust(snapshot):
             raise StrettoError(f"{directory} may hold states that the cluster never had ({reason}); use another replica's directory")
-        rewind, show, first = Rewind(snapshot, position, new_machine), _throttled(progress), snapshot.origin.position
+        rewind = Rewind(snapshot, position, lambda: service(config.service)())  # it may do without
+        show, first = _throttled(progress), snapshot.origin.position
         progress("loading", None)
         with BackupWriter(file, header_for(config, snapshot.cluster_id, position - 1)) as writer:
             for chunk in rewind.chunks(lambda done: show("replaying", (done - first) / (position - first))):

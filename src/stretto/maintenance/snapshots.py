@@ -4,7 +4,7 @@ import re
 import time
 from collections.abc import Iterator
 from datetime import datetime
-from itertools import chain
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -17,12 +17,15 @@ from stretto.maintenance.data_files import read_directory
 from stretto.maintenance.history import Point, last_position_in, origin_of
 from stretto.maintenance.old_data import codec_for, previous_digests
 from stretto.maintenance.reporter import Reporter
+from stretto.replication.messages import CONFIGURATION, Request, StoredChunk
+from stretto.replication.rsm.checkpoint import Heads
+from stretto.replication.rsm.config_entries import configuration_in
 from stretto.replication.rsm.history_rules import HISTORY_RULES
 from stretto.runtime.datadir.disk import check_trust
 from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
 from stretto.runtime.datadir.files import ReadOnlyDirectory, is_in_use
 from stretto.runtime.datadir.history_layout import HISTORY, STAGING, number_of, observed_cluster_id, read_callers, snapshots_in
-from stretto.storage.compressed import COMPRESSED, open_compressed
+from stretto.storage.compressed import COMPRESSED, CompressedFile, open_compressed
 from stretto.storage.contents import generation_of, is_data_file, read_beginning, segment_name
 from stretto.storage.files import Corrupt
 from stretto.storage.format import CHECKPOINT, BadHeader, Codec, OtherVersion
@@ -53,6 +56,21 @@ class Snapshot:
 
     def __iter__(self) -> Iterator[Any]:
         return each_record(self._codec, self._files, self._contents)
+
+    def records_near(self, wanted: bytes) -> Iterator[Any]:
+        """At least the records whose encoding has these bytes. Finding them is far faster than decoding all."""
+        for file in self._contents:
+            if isinstance(file, CompressedFile) or file.data.find(wanted, 0) >= 0:
+                yield from chain.from_iterable(self._codec.records(frame) for frame in file.frames if wanted in frame.payload)
+
+    def last_description_with(self, wanted: bytes) -> bytes:
+        """The last description with these bytes, of the first checkpoint and the entries; empty if there is none."""
+        heads = Heads()
+        beginning = takewhile(lambda record: not isinstance(record, Request), self)
+        head = next(filter(None, (heads.add(record) for record in beginning if isinstance(record, StoredChunk))), None)
+        entries = (record for record in self.records_near(wanted) if isinstance(record, Request) and record.session == CONFIGURATION)
+        configurations = filter(None, (None if head is None else head.configuration, *map(configuration_in, entries)))
+        return [b"", *(each.description for each in configurations if wanted in each.description)][-1]
 
 
 def _stored_cluster_id(path: Path) -> bytes:
@@ -100,6 +118,8 @@ class DirectoryHistory:
         self._directory = directory
         self._config = config
         self._owners: set[bytes] = set()  # those that fit the configuration
+        self.unreadable: set[Path] = set()
+        """The snapshots that were left out so far, since they are damaged or gone."""
         names = ReadOnlyDirectory(directory).names()
         if config is not None and config.durability == "memory" and not any(map(is_data_file, names)):
             raise ConfigurationError('is "memory", so the replicas keep neither a log nor a history', key="durability")
@@ -108,12 +128,16 @@ class DirectoryHistory:
         self._paths = snapshots_in(directory)
         self._cluster_id = b"" if self.current is None else self.current.cluster_id
 
+    def newest(self) -> Snapshot | None:
+        """The current files, or else the last snapshot that can be read."""
+        return self.current or next(filter(None, map(self._opened, reversed(self._paths))), None)
+
     def point_of(self, bound: int | datetime) -> Point:
         """A position or a time of the command line. Raises ConfigurationError for digits that are more likely a date than a position."""
         if isinstance(bound, datetime):
             return Point(0, max(1, round(bound.timestamp() * 10**6) * 1_000))
         if _LIKE_A_DATE.fullmatch(str(bound)):
-            newest = self.current or next(filter(None, map(self._opened, reversed(self._paths))), None)
+            newest = self.newest()
             if bound > (last := last_position_in(newest) if newest else 0):
                 reason = f"ends at position {last}, and {bound} looks like a date; write a time as in 2027-01-05T14:30"
                 raise ConfigurationError(reason, file=self._directory)
@@ -143,7 +167,7 @@ class DirectoryHistory:
             return mark.reason
         later = [each for each in snapshots_in(data) if path != data and each.name > path.name]
         suspects = chain([snapshot], map(self._opened, filter(_may_have_verdict, (*later, data))))
-        is_outvoted = any(HISTORY_RULES.is_outvoted(record) for each in suspects for record in each or ())
+        is_outvoted = any(HISTORY_RULES.is_outvoted(record) for each in filter(None, suspects) for record in each.records_near(_OUTVOTED))
         return "a majority had other data" if is_outvoted else ""
 
     def snapshots(self, since: Point, *, only_earlier: bool = False) -> Iterator[Snapshot]:
@@ -191,7 +215,9 @@ class DirectoryHistory:
         try:
             snapshot = Snapshot(path)
         except StrettoError as error:
-            self._reporter.warn(f"left out the files of {path}: {getattr(error, 'reason', error)}")
+            if path.resolve() not in self.unreadable:
+                self._reporter.warn(f"left out the files of {path}: {getattr(error, 'reason', error)}")
+            self.unreadable.add(path.resolve())
             return None
         return self._checked(snapshot)
 

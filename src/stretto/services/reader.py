@@ -205,8 +205,13 @@ def kinds_in(shape: Shape) -> set[str]:
     return {shape.kind}.union(*map(kinds_in, shape.parts))
 
 
+def sort_of(stored: Stored) -> Sort:
+    """The form of a described container."""
+    return _SORTS.get(stored.kind, Sort.OTHER)
+
+
 def _contents(stored: Stored) -> Contents:
-    sort = _SORTS.get(stored.kind, Sort.OTHER)
+    sort = sort_of(stored)
     if sort is Sort.CELL:
         return Contents(sort, None, stored.state)
     item = stored.state.parts[0]

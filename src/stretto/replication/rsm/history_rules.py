@@ -17,6 +17,9 @@ lazy from stretto.replication.rsm.config_entries import configuration_in
 DROPPED = b""
 """Stands for the result of a call that has neither changed anything nor failed."""
 
+_UNSTORED = (0,)
+"""The conversion of a state that only the service's `__init__` knows. With the next checkpoint, a rewind does without that code."""
+
 _LARGE_BYTES, _LARGE_FACTOR = 2_048, 20
 """A change is large from this size on, if the changes of its entry exceed the request by this factor."""
 
@@ -34,9 +37,9 @@ class _Rules:
         for record in records:
             if isinstance(record, StoredChunk) and (head := heads.add(record)):
                 return StateFormat(head.configuration.cluster_version, conversion_of(head.configuration, head.attempted))
-            if isinstance(record, Request):  # a cluster's first entry converts nothing
+            if isinstance(record, Request):
                 first = configuration_in(record) if record.session == CONFIGURATION else None
-                return None if first is None else StateFormat(first.cluster_version, conversion_of(first))
+                return None if first is None else StateFormat(first.cluster_version, _UNSTORED if first.code else conversion_of(first))
         return None
 
     def has_effect(self, record: Message) -> bool:
