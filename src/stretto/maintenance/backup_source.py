@@ -36,7 +36,7 @@ def choose_source(load: Callable[[], ClusterConfig], observer: HostPort | None) 
 
 
 def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> tuple[int, int, bytes]:
-    """Wait until a replica, preferably a follower, has committed all current entries. Returns its index, position and cluster ID.
+    """Wait until an executor, preferably a follower, has committed all current entries. Returns its index, position and cluster ID.
 
     An `observer` must have caught up too. Only the latest epoch counts: replicas that have missed the end of an earlier one know
     nothing of the calls since.
@@ -59,7 +59,7 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
         is_quiet = len(known) > config.n // 2 and len(ends) == 1
         for index, status in sorted(known.items(), key=lambda item: item[0] == item[1].leader):
             is_outvoted = status.different_data is not None and status.different_data.is_outvoted
-            if target is not None and (status.committed >= target or is_quiet) and not is_outvoted:
+            if target is not None and (status.committed >= target or is_quiet) and not is_outvoted and not status.is_applier:
                 if observer is None:
                     return index, status.committed, bytes.fromhex(status.life)
                 observed = fetch_status(config.observed_at(observer), 0)

@@ -137,9 +137,9 @@ def test_a_query_held_during_a_state_transfer_does_not_stall_the_next_prepare(mo
         stage.call(client, operation)
         stage.settle(without_follower)
 
-    def continue_with(entries, proceed=follower.leader_log._continue_with):
+    def continue_with(entries, offered, proceed=follower.leader_log._continue_with):
         assert entries, "the follower would loop for ever"
-        proceed(entries)
+        proceed(entries, offered)
 
     monkeypatch.setattr(follower.leader_log, "_continue_with", continue_with)
     leader.leader_log.send_log(1, leader.state.log.last - 1)

@@ -207,6 +207,7 @@ FORGOTTEN = {
     "FailureDetector": {"suspects"},
     "Quiescence": {"answered", "awaited", "postponed", "_offers", "_wakes", "_worked_ns"},
     "OutcomeComparison": {"heard"},
+    "ViewLog": {"_is_refused"},
     "QueryComparison": {"_deferred"},
     "Forwarding": {"lacking", "relayed"},
     "LeaderLog": {
@@ -244,7 +245,7 @@ def test_requests_for_one_leader_are_not_forwarded_to_the_next() -> None:
 
 OF_NO_VIEW = {
     *("writes", "doubt", "quick watches", "slow watches", "unwatched"),
-    *("encoded_effects", "memory", "memory low", "trim log", "state drop", "free", "switch"),
+    *("encoded_effects", "memory", "memory low", "trim log", "state drop", "free", "switch", "checkpoint_copy"),
     *("interrupted", "clock", "events", "hearing", "versions", "written", "outcomes", "startup", "resumption", "checkpoint", "give"),
     *("epoch", "deadline", "release", "follow", "compact now", "results", "expire", "reclaim", "drop", "subscribers", "completed"),
 }

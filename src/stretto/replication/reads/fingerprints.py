@@ -10,6 +10,8 @@ also withholds its events, until the replies rule that out.
 Only members that run may count. If one of three is down and the other two differ, each of those might think that it has the other's code,
 and nobody would send events. So a member is *absent* once it has missed a few rounds in which a majority has reported. A replica that is
 paused or cut off counts no rounds, so it stays outvoted.
+
+Once the configuration names a code, no vote is needed: executors send events, and appliers refer subscribers to them.
 """
 
 from collections import Counter
@@ -52,7 +54,16 @@ class Fingerprints(Part):
             self._heard.clear()
         self._decide()
 
+    def on_codes_changed(self) -> None:
+        if self.own:
+            self._decide()
+
     def _decide(self) -> None:
+        if self.state.configuration.code:
+            appliers = self.shared.appliers
+            executors = tuple(sorted(self.shared.codes.keys() - appliers))
+            self._events.set_senders(withholds=False, majority=executors, outvoted=tuple(sorted(appliers)) if executors else ())
+            return
         running = [peer for peer, missed in self._missed.items() if missed < _ABSENT_ROUNDS]
         known = {peer: self._reported[peer] for peer in running if self._reported.get(peer)} | {self.group.index: self.own}
         votes, majority = Counter(known.values()), self.group.quorums.majority

@@ -187,7 +187,7 @@ class Watches(Part):
 
     def _work(self, lane: _Lane) -> None:
         """Go on with a lane's rotation for one slice, and wake the watchers of the results that differ."""
-        if self.group.status is not Status.NORMAL or self.state.is_sealed:
+        if self.group.status is not Status.NORMAL or self.state.is_sealed or self.state.is_applier:
             return  # the next view resumes
         queue, log_hash, is_leader = lane.queue, self.state.log.last_hash, self.group.is_leader
         if lane.log_hash != log_hash or not (lane.left or lane.is_constant):

@@ -2,7 +2,8 @@
 
 An answered call has its effect on the disks of a majority, but not on the others. After a restart of all with an edit, those would get the
 request from a peer, and store something else. So a vote, a StartView and Entries have an `Offer`: the effects of the entries that other
-code than the receiver's may have executed. Replicas execute all other entries independently, so that damage does not spread.
+code than the receiver's may have executed. Replicas execute all other entries independently, so that damage does not spread. An applier
+executes none, and so fetches whatever an offer lacks.
 
 A small request can have an effect of any size, and a stream drops a message above its limit. So an offer has only the effects that fit.
 If the receiver's log lacks the entry of another, it fetches that in chunks, before it appends anything:
@@ -22,6 +23,7 @@ from stretto.core.node import Address
 from stretto.core.state_machine import encode
 from stretto.replication.messages import Effect, EffectsChunk, FetchEffects, Offer, Request
 from stretto.replication.part import Part, Shared
+from stretto.replication.rsm.active_code import is_call
 from stretto.replication.rsm.effect_log import with_layouts
 from stretto.replication.rsm.log import chain
 
@@ -32,6 +34,9 @@ _CHUNK_BYTES = 256 << 10
 
 _KEPT_NS = 10_000_000_000
 """For how long a sender keeps the effects that it has encoded for a download, which may be given up."""
+
+_NOT_EXECUTED = Effect(())
+"""Stands for the effect of a call that the session table has kept out, so that an applier knows that it needs none."""
 
 _decode_effects = msgspec.msgpack.Decoder(list[Effect | None]).decode
 
@@ -106,10 +111,12 @@ class OfferedEffects:
 class EffectTransfer(Part):
     """The part of a replica that makes offers, and serves the effects that they lack."""
 
-    def __init__(self, shared: Shared, is_withheld: Callable[[], bool]) -> None:
+    def __init__(self, shared: Shared, is_withheld: Callable[[], bool], is_outvoted: Callable[[], bool]) -> None:
         super().__init__(shared)
         self.is_withheld = is_withheld
-        """Whether only a rescue gets an offer; see `WriteComparison.withholds_effects`."""
+        """Whether only a rescue or an applier gets an offer; see `WriteComparison.withholds_effects`."""
+        self.is_outvoted = is_outvoted
+        """Whether no applier gets one either; see `WriteComparison.withholds_state`."""
         limits = shared.config.limits
         self._max_bytes = min(MAX_OFFERED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 4)  # entries take up to a half
         self._chunk_bytes = max(1, min(_CHUNK_BYTES, limits.max_transfer_bytes))
@@ -123,17 +130,28 @@ class EffectTransfer(Part):
         """The offer of the effects from position `first` to `last`."""
         stored = self.state.effects.stored
         included = stored.last_within(first, last, self.memory.message_bytes(min(max_bytes, self._max_bytes)))
-        return Offer(last, tuple(stored.between(first, included)))
+        return Offer(last, tuple(self.between(first, included)))
+
+    def between(self, first: int, last: int) -> list[Effect | None]:
+        """The sequence of the effects from position `first` to `last`, as peers get it."""
+        state = self.state
+        effects = state.effects.stored.between(first, last)
+        for position, effect in enumerate(effects, first):
+            if effect is None and state.results_at(position) is None and is_call(state.log.entry_at(position)):
+                effects[position - first] = _NOT_EXECUTED
+        return effects
 
     def on_fetch_effects(self, source: Address, message: FetchEffects) -> None:
         """Send a chunk of as many effects as fit one; of the first one, if that is larger."""
         log, stored = self.state.log, self.state.effects.stored
         if not (log.start < message.first <= message.last and log.matches(message.last, message.hash)):
             return self.group.ignore("unknown_effects")
+        if source < self.group.n and self.group.accepting and self.is_outvoted():  # a view change may have no other source
+            return self.group.ignore("outvoted")
         key = message.first, message.hash
         if key not in self._encoded:
             last = max(message.first, stored.last_within(message.first, message.last, self._chunk_bytes))
-            encoded = encode(stored.between(message.first, last))
+            encoded = encode(self.between(message.first, last))
             self._encoded[key] = encoded, crc32(encoded)
             self.port.set_timer("encoded_effects", _KEPT_NS)
         encoded, checksum = self._encoded[key]

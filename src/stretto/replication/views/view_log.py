@@ -10,6 +10,9 @@ Restarted replicas may have other code. Two things could then give one position 
 
 A configuration must stay the last entry, since it may be committed. A view whose merged log ends with one serves no call, and the next view
 brings the mark. A cluster that awaits its first configuration needs none.
+
+An applier fetches the effects of all entries that it lacks. If one has none, as a conversion, the applier stays outside the view. Once that
+log is committed, the StartView leaves it out, and the applier fetches it as committed entries, or as a checkpoint.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,10 +21,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from stretto.core.node import Address
-from stretto.replication.messages import VIEW_MARK, EffectsChunk, GetStartView, Offer, Request, StartView
+from stretto.replication.messages import OPEN_SESSION, VIEW_MARK, EffectsChunk, GetStartView, Offer, Request, StartView
 from stretto.replication.part import Part, Shared
 from stretto.replication.recovery.effect_transfer import EffectTransfer, OfferedEffects
-from stretto.replication.rsm.state import EffectsByHash
+from stretto.replication.rsm.active_code import EffectsByHash
 from stretto.replication.rto import Backoff
 
 _MAX_DOUBLINGS = 5
@@ -37,6 +40,7 @@ class ViewLog(Part):
         """The replica from which we fetch."""
         self._offered = OfferedEffects()
         self._is_answering = False  # whether `source` has sent a chunk since the timer last fired
+        self._is_refused = False  # whether we wait for the commit of a log that we cannot append
         self._has_restarted = False
         self._mark_last = 0  # the last position of the log with which our last view has started, if that has a mark
         self._effects = effects
@@ -81,6 +85,7 @@ class ViewLog(Part):
         """The StartView of our view, as we send it. `last`, `last_hash`: the end of our log when we entered.
 
         Compacted entries have lost their effects. They are committed, so the message leaves them out, and its receiver fetches them.
+        The same holds for committed entries that only the active code could append.
         """
         log, base = self.state.log, start_view.commit_base
         if not self.state.keeps_effects or not start_view.entries:
@@ -89,8 +94,17 @@ class ViewLog(Part):
             start, summary = (log.start, log.hash_at(log.start)) if log.start < last else (last, last_hash)
             start_view = replace(start_view, commit_base=start, commit_base_hash=summary, entries=start_view.entries[start - base :])
             base = start
+        if start_view.entries and last <= self.state.committed and self._needs_active_code(base, start_view.entries):
+            return replace(start_view, commit_base=last, commit_base_hash=last_hash, entries=())
         offer = self.offer(base, base + len(start_view.entries)) if start_view.entries else None
         return start_view if offer is None or offer.last == base else replace(start_view, offer=offer)
+
+    def _needs_active_code(self, base: int, entries: Sequence[Request]) -> bool:
+        """Whether one of our entries after `base` is a configuration or a call without an effect. An epoch's last log is always sent."""
+        if not self.state.configuration.code or self.group.successor is not None:
+            return False
+        effects = zip(entries, self._effects.between(base + 1, base + len(entries)), strict=True)
+        return any(effect is None and entry.operations and entry.session != OPEN_SESSION for entry, effect in effects)
 
     # Fetching
 
@@ -103,15 +117,31 @@ class ViewLog(Part):
         """Take a peer's offer for the entries after `base`. Returns whether we must fetch effects first, and begins with that."""
         if self.is_fetching and self._is_answering:  # each peer repeats the StartView, and may have other bytes
             return True
-        self._offered.expect(base, base_hash, entries, offer, self._is_logged)
+        self._offered.expect(base, base_hash, entries, offer, self.state.is_committed_as)
         self.source, self._is_answering = source, True
         self._ask()
         return self.is_fetching
 
-    def _is_logged(self, position: int, summary: bytes) -> bool:
-        return position <= self.state.committed or self.state.log.matches(position, summary)
+    def is_ready_for(self, source: Address, start_view: StartView) -> bool:
+        """Whether we can adopt a view's log now. If not, fetch the effects that we need, or else ask again until the log is committed."""
+        base, entries, offer = start_view.commit_base, start_view.entries, start_view.offer
+        if not self.state.can_adopt(base, entries, {}):
+            offer = Offer(base + len(entries), () if offer is None else offer.effects)
+        self._is_refused = False
+        if offer is not None and self.awaits(source, base, start_view.commit_base_hash, entries, offer):
+            return False
+        self._is_refused = not self.can_adopt(base, entries)
+        if self._is_refused:
+            self._ask()
+        return not self._is_refused
+
+    def can_adopt(self, base: int, entries: Sequence[Request]) -> bool:
+        """Whether we have the code or the effect for each of these entries after `base`."""
+        return self.state.can_adopt(base, entries, self._offered.held)
 
     def _ask(self) -> None:
+        if self._is_refused:
+            return self.port.set_timer("view_effects", self._backoff.after(self.group.view))
         if (request := self._offered.request) is None:
             return self.port.cancel_timer("view_effects")
         self.port.send(self.source, request)
@@ -133,6 +163,7 @@ class ViewLog(Part):
     def leave_view(self) -> None:
         """See `Part`. The next view probably needs the same effects, so what has arrived stays."""
         self._offered.pause()
+        self._is_refused = False
         self.port.cancel_timer("view_effects")
 
     def take_effects(self, start_view: StartView) -> EffectsByHash:
@@ -140,8 +171,10 @@ class ViewLog(Part):
         self._has_restarted = self.needs_mark
         has_mark = any(entry.session == VIEW_MARK for entry in start_view.entries)
         self._mark_last = start_view.commit_base + len(start_view.entries) if has_mark else 0
+        self._is_refused = False
         self.port.cancel_timer("view_effects")
         return self._offered.take()
 
     def snapshot(self) -> Any:
-        return [self.needs_mark, self._mark_last, self._offered.snapshot(), self.is_fetching and [self.source, self._is_answering]]
+        fetching = self.is_fetching and [self.source, self._is_answering]
+        return [self.needs_mark, self._mark_last, self._offered.snapshot(), fetching, self._is_refused]
