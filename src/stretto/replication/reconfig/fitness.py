@@ -2,7 +2,7 @@
 
 A switch is final, and only its own code can execute it. An `upgrade` that failed there would leave an entry that needs the faulty files.
 So it first runs as a *trial*, which is undone. An applier tries it once, so that a rollout halts while the old code still serves. The
-leader tries it again on the final data, and gives the entry the time and the seed of that trial.
+leader tries it again on the final data, unless a replica has just done so, and gives the entry the time and the seed of that trial.
 """
 
 from typing import Any, NamedTuple
@@ -14,8 +14,9 @@ from stretto.replication.messages import VIEW_MARK
 from stretto.replication.part import Shared
 from stretto.replication.rsm.activation import bytes_missing_to_upgrade, upgrade_seed
 
-_MAX_TRIAL_AGE_NS = 5_000_000_000
-"""For how long after its end a trial's time is recent enough for the entry."""
+_MIN_VALIDITY_NS = 5_000_000_000
+"""For how long after its end a trial's time is recent enough for the entry, plus twice its duration. A leader can lose its view during a
+long trial, and so can the next one. They would take turns for ever if a trial expired during another."""
 
 _SHOWN = 200
 """The number of characters that are shown of a failure."""
@@ -29,8 +30,8 @@ class Trial(NamedTuple):
     """The end of the log on whose state it ran."""
     time_ns: int
     """The cluster time that `upgrade` saw."""
-    ended_ns: int
-    """By this process's clock."""
+    expires_ns: int
+    """When that time is too old for an entry, by this process's clock."""
     failure: str
     """Empty if it has passed."""
 
@@ -96,9 +97,9 @@ class Fitness:
         return all(log.entry_at(position).session == VIEW_MARK for position in range(trial.position + 1, log.last + 1))
 
     def final_time_ns(self) -> int | None:
-        """The time with which an entry would now repeat our last trial; None if that takes another trial."""
+        """The time with which an entry would now repeat our last trial, if that has passed; else None."""
         trial = self.trial
-        if trial is None or self._port.now_ns - trial.ended_ns > _MAX_TRIAL_AGE_NS or not self.has_tried_present_data():
+        if trial is None or trial.failure or self._port.now_ns > trial.expires_ns or not self.has_tried_present_data():
             return None
         return trial.time_ns
 
@@ -106,20 +107,20 @@ class Fitness:
         """Run `upgrade` as an entry with this time would, and undo it."""
         state, version = self._state, self.version
         assert isinstance(state.machine, TriableMachine)
-        time_ns = max(time_ns, state.time_ns)
+        time_ns, began_ns = max(time_ns, state.time_ns), self._port.now_ns
         result = state.machine.try_version(version, time_ns, upgrade_seed(state.configuration.secret, version, time_ns))
         failure = describe_failure(result) if result.startswith(FAILURE) else ""
-        self._note(time_ns, failure)
+        self._note(time_ns, self._port.now_ns - began_ns, failure)
         if failure:
             self._port.report("upgrade failed", version=version, active=state.configuration.version, reason=failure)
 
     def note_failed_entry(self, result: bytes) -> None:
         """Our `upgrade` has failed at its entry although its trial had passed. Another trial would only lead to another such entry."""
-        self._note(self._state.time_ns, describe_failure(result))
+        self._note(self._state.time_ns, 0, describe_failure(result))
 
-    def _note(self, time_ns: int, failure: str) -> None:
-        log = self._state.log
-        self._last = Trial(self._active, log.last, log.last_hash, time_ns, self._port.now_ns, failure)
+    def _note(self, time_ns: int, duration_ns: int, failure: str) -> None:
+        log, expires_ns = self._state.log, self._port.now_ns + _MIN_VALIDITY_NS + 2 * duration_ns
+        self._last = Trial(self._active, log.last, log.last_hash, time_ns, expires_ns, failure)
 
     def snapshot(self) -> Any:
         trial = self.trial

@@ -51,6 +51,7 @@ class Switching(Part):
         self._clock = clock
         self._announce = announce
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
+        self._timeout_ns = shared.config.timeouts.ns("leader_timeout")
         self._fitness = Fitness(shared)
         self._reports: dict[int, CodeStatus] = {}
         """Each member's last report, ours too, unless it has exited since."""
@@ -65,6 +66,8 @@ class Switching(Part):
         """Since when we have been in views that no executor is known to lead; None while one does."""
         self._passed: dict[int, int] = {}
         """The members to which we have passed the lead since then, each with the view that we left for it."""
+        self._last_executor: int | None = None
+        """The one that has led before."""
         self._has_proposed = False
         """Whether we have proposed a switch whose entry we have not executed yet."""
         self._applier_ns: int | None = None
@@ -83,7 +86,8 @@ class Switching(Part):
         if code is None:
             return None
         is_fit = self._fitness.is_fit if state.is_applier else self.port.room_bytes is None
-        return CodeStatus(state.own_code, state.configuration.code, self.group.last_normal_view, is_fit, tuple(sorted(code.accepted)))
+        view, accepted = self.group.last_normal_view, tuple(sorted(code.accepted))
+        return CodeStatus(state.own_code, state.configuration.code, view, is_fit, accepted, self._fitness.final_time_ns())
 
     def note(self, member: Address, message: CodeVersion) -> None:
         """Take a member's report. The operator's consent to a code holds for every replica that runs it."""
@@ -144,7 +148,7 @@ class Switching(Part):
         if self._applier_ns is None:
             self._applier_ns = self.port.now_ns
         if group.is_in_view and codes.get(group.leader) == active:
-            self._unled_ns, self._passed = None, {}
+            self._unled_ns, self._passed, self._last_executor = None, {}, group.leader
         elif group.is_in_view and self._unled_ns is None:
             self._unled_ns = self.port.now_ns
         self.port.set_timer("switch", 0)  # after the other messages of this burst
@@ -155,11 +159,11 @@ class Switching(Part):
         members = (member for member in group.current_voters(self._spoken) if member not in group.exited)
         return {member: self._reports[member] for member in members if self._heard_ns[member] > since_ns}
 
-    def _fit_majority(self, running: _Reports) -> Sequence[int]:
-        """The fit appliers in our view that have one code, if they are f+1; else none."""
+    def _fit_majority(self, reports: _Reports) -> Sequence[int]:
+        """The fit appliers among these that have one code, if they are f+1; else none."""
         active, holders = self.state.configuration.code, defaultdict(list)
-        for member, report in sorted(running.items()):
-            if report.is_fit and report.active == active != report.name and report.view == self.group.view:
+        for member, report in sorted(reports.items()):
+            if report.is_fit and report.active == active != report.name:
                 holders[report.name].append(member)
         return next((members for members in holders.values() if len(members) >= self.group.quorums.majority), [])
 
@@ -188,13 +192,13 @@ class Switching(Part):
         if self._is_waiting() or self._has_just_entered():
             self.port.set_timer("switch", self._retransmit_ns)
         running = self._running()
-        holders = self._fit_majority(running)
+        holders = self._fit_majority({member: report for member, report in running.items() if report.view == group.view})
         if not group.is_leader:
             self._try_if_due(running, holders)
         elif not (holders and self._are_executors_gone(running)):
             self._yield_to_executor(running, holders)
         elif group.index in holders:
-            self._switch()
+            self._switch([running[member] for member in holders])
         else:
             self._pass_lead(holders, "a majority has other code")
 
@@ -202,10 +206,16 @@ class Switching(Part):
         return self.port.now_ns - self._entered_ns < self._retransmit_ns
 
     def _yield_to_executor(self, running: _Reports, holders: Sequence[int]) -> None:
-        """One that has not reported since our view began may be the leader that has just failed. A full one is better than none."""
-        executors = [peer for peer in self._possible_executors(running) if peer in running and peer in self._heard_in_view]
-        if able := [peer for peer in executors if running[peer].is_fit or not holders]:
-            self._pass_lead(able, "its leader lacks the active code")
+        """Pass the lead to an executor that has reported since our view began. One with a full disk is better than none.
+
+        The last leader may have been deposed for a lasting fault, so it does not get the lead back only because it reports first.
+        """
+        executors = [peer for peer in self._possible_executors(running) if peer in running]
+        able = [peer for peer in executors if running[peer].is_fit or not self._fit_majority(running)]
+        if len(able) > 1 and self.port.now_ns - self._entered_ns < self._timeout_ns and not self._passed:
+            able = [peer for peer in able if peer != self._last_executor]
+        if heard := [peer for peer in able if peer in self._heard_in_view]:
+            self._pass_lead(heard, "its leader lacks the active code")
         else:
             self._try_if_due(running, holders)
 
@@ -234,15 +244,16 @@ class Switching(Part):
         self._fitness.try_upgrade(time_ns)
         return self._announce()
 
-    def _switch(self) -> None:
-        """Make our code the active one. We lead and append nothing, so our data is final."""
+    def _switch(self, holders: Sequence[CodeStatus]) -> None:
+        """Make our code the active one. We lead and append nothing, so our data is final, and the appliers in our view have the same."""
         state, fitness = self.state, self._fitness
         if not fitness.is_fit:  # our own report is older than our last trial
             return None
         if fitness.upgrades:
-            if (time_ns := fitness.final_time_ns()) is None:
+            tried = [time_ns for time_ns in (fitness.final_time_ns(), *(report.tried_ns for report in holders)) if time_ns is not None]
+            if not tried:
                 return self._try()
-            self.shared.upgrade_ns = time_ns
+            self.shared.upgrade_ns = tried[0]
         wanted = with_schema(msgspec.structs.replace(state.configuration, version=fitness.version), state.machine)
         self._has_proposed = True
         return self.shared.want_view("switch", configuration=with_code(wanted, state.configuration, state.own_code, state.user_code))
@@ -268,4 +279,4 @@ class Switching(Part):
             return None
         reports = sorted(self._reports.items()), sorted(self._running()), sorted(self._heard_in_view)
         waits = self._unled_ns is None, self._is_waiting(), self._has_just_entered()
-        return [reports, waits, sorted(self._passed.items()), self._has_proposed, self._fitness.snapshot()]
+        return [reports, waits, sorted(self._passed.items()), self._last_executor, self._has_proposed, self._fitness.snapshot()]
