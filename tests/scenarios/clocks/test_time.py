@@ -420,11 +420,28 @@ def test_the_time_goes_on_after_a_start_with_clocks_of_another_century():
 
 
 class Dated(Service):
+    version = 2
+
     def __init__(self) -> None:
         self.upgraded_ns = Cell[int](0)
 
     def upgrade(self, old: int) -> None:
         self.upgraded_ns.value = self.now_ns
+
+    @query
+    def upgraded(self) -> int:
+        return self.upgraded_ns.value
+
+
+class DatedAgain(Service):
+    version = 3
+
+    def __init__(self) -> None:
+        self.upgraded_ns = Cell[int](0)
+
+    def upgrade(self, old: int) -> None:
+        if old < 3:
+            self.upgraded_ns.value = max(self.upgraded_ns.value, self.now_ns)
 
     @query
     def upgraded(self) -> int:
@@ -437,11 +454,11 @@ def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
     def upgraded_s():
         return [(machine.node.state.machine.service.upgraded_ns.value - EPOCH_NS) // SECOND for machine in cluster.replicas]
 
-    version = 2
-    cluster = Cluster(name, machine=lambda: ServiceMachine(type("Dated", (Dated,), {"version": version})), durability="disk")
+    service = Dated
+    cluster = Cluster(name, machine=lambda: ServiceMachine(service), durability="disk")
     assert set(upgraded_s()) == {0}
     cluster.run(20.5)
-    version = 3
+    service = DatedAgain
     for step in (cluster.lifecycle.crash, cluster.lifecycle.restart):
         for machine in cluster.replicas:
             step(machine)
