@@ -38,8 +38,8 @@ class StoredCode(NamedTuple):
     """The last position that they know to be committed."""
     at_checkpoint: str = ""
     """The name that was active at their checkpoint."""
-    has_others_conversion: bool = False
-    """Whether a conversion by other code than the start's follows that checkpoint. `name` is then the one before it."""
+    converting: str = ""
+    """The other code whose conversion follows that checkpoint, if any. `name` is then the one before it."""
 
 
 def objection_to_start[P: Peer](
@@ -89,7 +89,7 @@ def may_set_aside(code: UserCode, stored: StoredCode, peers: Sequence[Peer]) -> 
     A replica that has missed a switch may have data that only an earlier code can open. Data of the active code itself stays, since a
     refusal of that shows a fault which a repair would hide.
     """
-    is_of_other_code = stored.has_others_conversion or stored.name != code.name_under(stored.name)
+    is_of_other_code = bool(stored.converting) or stored.name != code.name_under(stored.name)
     names = {peer.active_code for peer in peers}
     return is_of_other_code and any(name == code.name_under(name) and majority_serves(name, peers) for name in names)
 

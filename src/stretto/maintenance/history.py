@@ -363,6 +363,11 @@ class _Replay:
             raise StrettoError(unsupported(batch.newer_cluster_version))
         if batch.newer_version:
             raise StrettoError(f"position {position} activates version {batch.newer_version}, which this code lacks; {self.remedy()}")
+        if code := self.state.converting_code:
+            raise StrettoError(
+                f"code {code} has converted the data at position {position}, and this history has no checkpoint of that; use that code, or"
+                " another replica's directory"
+            )
         if batch.restore_failure:
             raise StrettoError(f"this code cannot repeat the restore ({batch.restore_failure}); {self.remedy()}")
 

@@ -24,6 +24,7 @@ lazy from stretto.maintenance.history import first_orphaned_effect
 lazy from stretto.maintenance.old_data import current_records, previous_digests
 lazy from stretto.maintenance.snapshots import check_owner
 lazy from stretto.maintenance.survivors import Survivor, best, log_of
+lazy from stretto.replication.edits.stored_code import stored_code_in
 lazy from stretto.replication.group import cluster_id_of
 lazy from stretto.replication.legacy_observer import with_cluster_id
 lazy from stretto.replication.legacy_records import is_converted
@@ -74,7 +75,7 @@ def rescue_best(
     if len(sources) == 1:
         rescued = rescue(sources[0], file, ())
         try:
-            _check_content(sources[0], file)
+            _check_content(sources[0], file, reporter)
         except BaseException:
             file.unlink()
             raise
@@ -94,7 +95,7 @@ def rescue_best(
         found = dict(zip(_comparable(config, logs), copies, strict=True))
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
-        _check_content(source, copy)
+        _check_content(source, copy, reporter)
         write(file, read_header(copy), _records_in(copy))
     reporter.note(f"the backup has the log of {source}")
     return rescued
@@ -104,14 +105,19 @@ def _records_in(copy: Path) -> Iterator[Message]:
     return read_records(copy, Executed | RolledBack | Committed | StoredChunk)
 
 
-def _check_content(source: Path, copy: Path) -> None:
-    """Raise ConfigurationError if a restore of this copy would give an empty state, or leave out calls that were executed."""
+def _check_content(source: Path, copy: Path, reporter: Reporter) -> None:
+    """Raise ConfigurationError if a restore of this copy would give an empty state, or leave out calls that were executed.
+
+    A copy runs no code, and may be the last chance to save the data. So only its restore refuses other code's conversion.
+    """
     header = read_header(copy)
     advice = "no backup was written. Name the other survivors, or restore a backup"
     if not header.position:
         raise ConfigurationError(f"has neither a state nor a log; {advice}", file=source)
     if any(map(effect_in, _records_in(copy))) and (position := first_orphaned_effect(bytes.fromhex(header.life), _records_in(copy))):
         raise ConfigurationError(f"has a log that does not fit its cluster ID, from position {position} on; {advice}", file=source)
+    if code := stored_code_in(_records_in(copy), None).converting:
+        reporter.warn(f"{source} has a conversion by code {code}, but not its checkpoint; only that code can restore this backup")
 
 
 def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:

@@ -19,6 +19,7 @@ from stretto.core.state_machine import name_in
 from stretto.core.user_code import LossyEdit
 from stretto.maintenance.history import is_call
 from stretto.moved import names_of
+from stretto.replication.edits.stored_code import stored_code_in
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Request, StoredChunk
 from stretto.replication.records import RolledBack, effect_in
 from stretto.replication.rsm.checkpoint import Assembly
@@ -63,6 +64,8 @@ def backup_for(config: ClusterConfig, file: Path, warn: Callable[[str], None] = 
             f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
         )
     code = user_code(config.service)
+    if code is not None and not code.accepts_edit and (converting := stored_code_in(read_records(file, types), code).converting):
+        raise ConfigurationError(f"has a conversion by code {converting}, but not its checkpoint; restore it with that code", file=file)
     try:
         calls = count_calls(refusing_losses(code, read_records(file, types)))
         if code is not None:

@@ -2,9 +2,10 @@
 
 import pytest
 
+from stretto.core.state_machine import FAILURE
 from stretto.replication.edits.stored_code import stored_code_in
-from stretto.replication.messages import CONFIGURATION, Configuration, Request
-from stretto.replication.records import Committed, EpochBegan, RolledBack
+from stretto.replication.messages import CONFIGURATION, Configuration, Effect, Request
+from stretto.replication.records import Committed, EpochBegan, RolledBack, with_effect
 from stretto.replication.rsm.config_entries import encode_configuration
 from stretto.services.service import ServiceMachine
 from support.edited_services import BOOKINGS
@@ -40,7 +41,14 @@ def test_only_a_committed_switch_counts(code, records, name):
 
 @pytest.mark.parametrize("change", [{"version": 2}, {"schema": 7}])
 def test_a_conversion_without_its_checkpoint_counts_only_for_its_own_code(code, change):
-    found = stored_code_in([switch("a"), switch("b", **change), CALL], code)
-    assert (found.name, found.has_others_conversion) == ("a", True)
+    found = stored_code_in([switch("a"), switch("b", **change), CALL, switch(code.checksum), CALL], code)
+    assert (found.name, found.converting) == ("a", "b")
     found = stored_code_in([switch("a"), switch(own := f"{code.checksum}+1", **change), CALL], code)
-    assert (found.name, found.has_others_conversion) == (own, False)
+    assert (found.name, found.converting) == (own, "")
+
+
+def test_a_failed_conversion_counts_for_no_code(code):
+    for name in "b", code.checksum:
+        entry = switch(name, version=2)
+        found = stored_code_in([switch("a"), entry, RolledBack(1), with_effect(entry, Effect((FAILURE,))), Committed(2)], code)
+        assert (found.name, found.converting) == ("a", "")
