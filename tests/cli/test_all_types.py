@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import sys
 from base64 import b64decode
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -14,10 +15,13 @@ import msgspec
 import pytest
 from pydantic import BaseModel, SecretStr
 
+import stretto
 from stretto.cli.main import run
+from stretto.runtime.local.cluster import LocalCluster
 from stretto.services.values.json import to_json
 from stretto.services.values.models import all_fields_hook
 from support.described_backups import StateInProcess
+from support.forks import outcome
 from support.random_types import SECRET, RandomService
 
 pytestmark = [pytest.mark.thorough, pytest.mark.processes]
@@ -148,3 +152,39 @@ def test_dump_and_sql_show_the_values_of_queries(seed, tmp_path, monkeypatch, ca
     backup = state.back_up(tmp_path / "backup")
     assert lines(capsys, "backup", "dump", backup) == dump_of(stores, contents)
     check_sql(stores, contents, capsys, "--from", backup)
+
+
+def items_after(stores, calls):
+    """The lines of a dump, in any order, that the listed changes lead to."""
+    sorts, items = {store.name: store.sort for store in stores}, {}
+    for change in (change for call in calls for change in call["changes"]):
+        name = change["container"]
+        if sorts[name] == "List":
+            items |= {(name, index): {"container": name, "value": value} for index, value in enumerate(change["values"], change["start"])}
+        else:
+            item = {"container": name, "value": change["key"]} if sorts[name] == "SortedSet" else change
+            items[name, json.dumps(change.get("key"))] = item
+    return [*items.values()]
+
+
+@pytest.mark.parametrize("seed", range(100, 106))
+def test_all_tools_show_the_values_of_a_running_cluster(seed, tmp_path, monkeypatch, capsys):
+    stores, module = install(seed, tmp_path, monkeypatch)
+    monkeypatch.chdir(tmp_path)
+    assert outcome(["cluster", "init", "--service", f"{module.__name__}:Typed", "--replicas", "1", "--no-multicast"], tmp_path)[0] == 0
+    with LocalCluster(tmp_path):
+        assert outcome(["cluster", "up"], tmp_path)[0] == 0
+        with stretto.connect("cluster.toml") as cluster:
+            contents = fill(stores, module, lambda method, *arguments: cluster.call(getattr(module.Typed, method), *arguments))
+        dump = dump_of(stores, contents)
+        listed = [line for store in stores for line in lines(capsys, "data", "list", store.name, "--json")]
+        assert [line["value"] for line in listed] == [line["value"] for line in dump]
+        check_sql(stores, contents, capsys)
+        assert outcome(["backup", "make", "backup"], tmp_path)[0] == 0
+    (tmp_path / f"{module.__name__}.py").unlink()
+    monkeypatch.delitem(sys.modules, module.__name__)
+    assert lines(capsys, "backup", "dump", "backup") == dump
+    calls = [line for line in lines(capsys, "log", "calls", "replica-0.data", "*") if "method" in line]
+    assert all(call["arguments"].keys() == {"key", "value"} for call in calls)
+    told = items_after(stores, calls)
+    assert (len(told), [item for item in dump if item not in told]) == (len(dump), [])
