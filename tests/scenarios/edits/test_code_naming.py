@@ -5,6 +5,7 @@ from epochs import OPERATOR, order
 
 from stretto.core.protocol import Backup
 from stretto.replication.messages import Upgrade, UpgradeReply
+from stretto.replication.part import Part
 from support.rolling_stage import CONVERTING, EDITED, NEW_FIELD, OLD, SETTLED_MS, RollingStage, failing, with_previous
 
 pytestmark = pytest.mark.thorough
@@ -44,9 +45,11 @@ def test_new_cluster_serves_although_only_its_leader_has_a_later_version(sources
     RollingStage(sources, editions=[CONVERTING, OLD, OLD]).assert_serves(OLD)
 
 
-def test_new_cluster_whose_upgrade_fails_is_named_before_any_call(sources):
-    edition = failing("False")
+def test_new_cluster_whose_upgrade_fails_is_named_before_any_call(sources, monkeypatch):
+    edition, serving = failing("False"), []
+    monkeypatch.setattr(Part, "begin_view", lambda part: serving.append(part.state.configuration.code))
     stage = RollingStage(sources, editions=[edition] * 3)
+    assert set(serving) == {stage.configuration.code}
     assert (stage.active, stage.configuration.version) == (edition, 1)
     assert_described(stage)
     stage.roll(CONVERTING, 2, 1, 0)
