@@ -86,14 +86,20 @@ class Cluster(Stage):
         return super()._begin(index, Start(bootstrap=True, cluster_version=self._cluster_version) if start.bootstrap else start)
 
     def start(self, index, source, *, is_empty=False, accepts_edit=False):
-        """Start a replica with this source, after a crash if it runs."""
+        """Start a replica with this source, after a crash if it runs. As on a real host, one with data first asks its peers."""
         if index in self.nodes:
             self.crash(index)
         self.service = self._sources.load(source)
         self._accepts_edit = accepts_edit
         if is_empty:
             self.ports[index].records = []
-        return self.restart(index)
+        records = list(self.ports[index].records)
+        return self._begin_again(index, Start(records=records, written=1 << 40 if records else None))
+
+    def forget_restarts(self):
+        """As after a view with a mark. Until then, a leader takes all effects anyway, and another view follows a configuration."""
+        for replica in self.replicas:
+            replica.view_change.view_log._has_restarted = False
 
     def roll(self, source, *indices, keep=everything):
         """Restart these replicas with this source, one after the other."""

@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from acting import members
 from msgspec.structs import replace
 
 from stretto import catalog
@@ -149,6 +150,7 @@ def test_an_empty_applier_recovers(sources, durable):
 def test_an_applier_that_leads_takes_the_effect_of_an_answered_call_from_a_vote(sources):
     cluster = Cluster(sources)
     cluster.roll(NEW_METHOD, 1)
+    cluster.forget_restarts()
     cluster.pay(1, keep=without(1))
     assert cluster.replicas[2].state.committed < cluster.replicas[2].state.log.last
     cluster.crash(0)
@@ -187,7 +189,8 @@ def test_an_applier_serves_no_query_and_no_event_and_fires_no_timer(sources):
     cluster.run(SETTLED_NS)
     query = Query(1, (msgspec.msgpack.encode(("price",)),))
     results = [[reply.results[0] is not None for reply in replies(cluster, index, query, QueryReply)] for index in (0, 1)]
-    events = [any(reply.events for reply in replies(cluster, index, Subscribe(1, 0, ()), Published)) for index in (0, 1)]
+    subscription = Subscribe(1, cluster.replicas[1].events.start, ())
+    events = [any(reply.events for reply in replies(cluster, index, subscription, Published)) for index in (0, 1)]
     assert (results, events) == ([[True], [False]], [True, False])
     cluster.replicas[2].view_change.start_led_by(1, "scenario")
     cluster.run_until(lambda: cluster.replicas[1].group.accepting and cluster.replicas[1].group.is_leader)
@@ -233,16 +236,65 @@ def test_an_applier_takes_contested_effects_since_a_correction_must_roll_out(sou
 
 
 def test_other_code_gets_a_checkpoint_for_the_calls_before_the_first_name(sources):
-    """In memory, those calls have no effects."""
-    cluster = Cluster(sources, durable=False, cluster_version=8)
+    """In memory, those calls have no effects. The first entries that the replica appends do not show it the name."""
+    cluster = Cluster(sources, durable=False, cluster_version=8, **SMALL_STREAMS)
     cluster.roll(NEW_METHOD, 2)
-    cluster.pay(1, keep=without(2))
+    for key in [1] + [0] * 200:
+        cluster.pay(key, keep=without(2))
     leader = cluster.replicas[0]
     assert not leader.versions.raise_cluster_version(9, [0, 1])
     leader.advance()
     cluster.run(SETTLED_NS, without(2))
-    cluster.run(SETTLED_NS)
+    cluster.run_until(lambda: 1 in cluster.fees_at(2))
+    assert cluster.fees_at(2) == {0: 1, 1: 1}
     assert (cluster.fees(), cluster.appliers()) == ({0: 1, 1: 1}, [2])
+
+
+@pytest.mark.parametrize("down", [None, 1])
+def test_a_query_beside_an_applier_waits_for_no_timeout(sources, down):
+    cluster = Cluster(sources)
+    cluster.roll(NEW_METHOD, 2)
+    if down is not None:
+        cluster.crash(down)
+    cluster.pay(1)
+    cluster.run(SETTLED_NS)
+    for _ in range(3):
+        began_ns = cluster.now_ns
+        assert cluster.outcome(cluster.call(cluster.caller, msgspec.msgpack.encode(("price",)), reads=True)) == 1
+    assert cluster.now_ns - began_ns < MS
+
+
+def test_an_applier_goes_back_to_the_last_log_of_an_epoch_with_its_effects(sources):
+    cluster = Cluster(sources)
+    cluster.roll(NEW_METHOD, 2)
+    cluster.send_payment(1)
+    cluster.deliver(Request, to=0)
+    cluster.lose()
+    leader = cluster.replicas[0]
+    leader.view_change.configure(replace(leader.state.configuration, membership=members(3)))
+    cluster.run_until(lambda: cluster.replicas[2].state.is_sealed)
+    state = cluster.replicas[2].state
+    membership = state.proposed_membership()
+    state.roll_back_to(state.committed)  # as a later view without that log does
+    cluster.ports[2].records = cluster.replicas[2].records()
+    restarted = cluster.start(2, NEW_METHOD)
+    restarted.view_change.barrier.take_up_end(membership)
+    assert (restarted.state.proposed_membership(), cluster.fees_at(2)) == (membership, {0: 1, 1: 1})
+
+
+def test_an_applier_passes_configurations_that_convert_nothing(sources):
+    """As those of the memory alarm, and of a skipped call."""
+    cluster = Cluster(sources)
+    cluster.roll(NEW_FIELD, 2)
+    cluster.crash(1)
+    leader = cluster.replicas[0]
+    for change in ({"memory_alarm": True}, {"memory_alarm": False}, {"skipped": (5, 5)}):
+        committed = leader.state.committed
+        leader.view_change.configure(replace(leader.state.configuration, **change))
+        cluster.run(SETTLED_NS)
+        assert cluster.replicas[2].state.committed == leader.state.committed > committed
+    assert cluster.pay(1) == 1
+    assert not cluster.events("checkpoint installed")
 
 
 # Other stored types

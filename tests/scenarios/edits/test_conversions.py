@@ -1,8 +1,10 @@
 """Only its own code runs a conversion of the data. Other code gets its checkpoint, or its failure."""
 
 import pytest
+from msgspec.structs import replace
 
-from stretto.replication.messages import StartView, StoredChunk, ViewBegins, ViewEntered
+from stretto.replication.messages import CONFIGURATION, Offer, Request, StartView, StoredChunk, ViewBegins, ViewEntered
+from stretto.replication.rsm.config_entries import encode_configuration
 from support.applier_stage import CORRECTED, MS, NEW_FIELD, NEW_METHOD, OLD, SWITCH_NS, UPGRADE, Cluster
 
 pytestmark = pytest.mark.thorough
@@ -52,13 +54,16 @@ def test_other_code_fetches_the_checkpoint_of_a_conversion(sources):
 
 
 def test_other_code_stays_outside_a_view_whose_log_ends_with_a_conversion(sources):
-    cluster = Cluster(sources)
-    cluster.roll(UPGRADE, 1, 2)
-    cluster.start(0, CORRECTED)
-    cluster.run_until(lambda: len(sealed(cluster)) == 2, lambda flight: not isinstance(flight.message, ViewEntered))
-    cluster.deliver(StartView, to=0)
-    assert sealed(cluster) == [1, 2]
-    assert (cluster.fees(), cluster.appliers()) == ({0: 100}, [0])
+    cluster = Cluster(sources, n=5)
+    cluster.roll(UPGRADE, 1, 2, 3)
+    cluster.roll(CORRECTED, 4)
+    cluster.forget_restarts()
+    cluster.crash(0)
+    cluster.run_until(lambda: len(sealed(cluster)) == 3, lambda flight: not isinstance(flight.message, ViewEntered))
+    assert cluster.deliver(StartView, to=4)
+    assert sealed(cluster) == [1, 2, 3]
+    view = cluster.replicas[1].view
+    assert (cluster.fees(), cluster.appliers(), cluster.replicas[4].view) == ({0: 100}, [4], view)
 
 
 @pytest.mark.parametrize("source", [NEW_FIELD.replace("size)", "size, 'a note')"), UPGRADE], ids=["field", "upgrade"])
@@ -67,6 +72,18 @@ def test_a_replica_that_cannot_hold_the_converted_data_stops(sources, source):
     cluster.pay(1)
     cluster.roll(OLD, 0)
     assert f"code {cluster.replicas[1].state.own_code} is active" in cluster.ports[0].stopped
+
+
+def test_replicas_outside_a_view_start_another_if_its_converting_leader_fails(sources):
+    cluster = Cluster(sources)
+    group, state = cluster.replicas[0].group, cluster.replicas[0].state
+    view, wanted = group.view + 3, replace(state.configuration, version=2, code="other")
+    entry = Request(0, CONFIGURATION, view, 0, 0, (encode_configuration(wanted),))
+    cluster.crash(0)
+    start_view = StartView(group.incarnations, view, state.committed, state.log.last_hash, (entry,), group.incarnations)
+    for index in (1, 2):
+        cluster.send(0, index, replace(start_view, offer=Offer(state.committed + 1, (None,))))
+    assert cluster.pay(1) == 1
 
 
 def test_a_start_refuses_the_conversion_of_other_code_without_its_checkpoint(sources):
@@ -90,8 +107,9 @@ def test_a_fetched_checkpoint_on_the_disk_replaces_the_conversion_before_it(sour
 
 
 def test_a_leader_drops_the_conversion_of_other_code_that_a_majority_lacks(sources):
-    cluster, _ = with_uncommitted_conversion(sources, holders=1)
+    cluster, (holder,) = with_uncommitted_conversion(sources, holders=1)
     start_all(cluster, OLD)
+    assert cluster.replicas[holder].group.is_leader
     assert cluster.pay(1) == 1
     assert cluster.fees() == {0: 1, 1: 1}
 

@@ -4,6 +4,8 @@ Its own checkpoints have its own types. If it stored one, the active code might 
 be taken back. Without any checkpoint, its log would grow for as long as the rollout waits. So whenever the disk needs a checkpoint:
 
     applier ---FetchCheckpoint---> leader ---CheckpointChunk---> applier ---> disk        the state in memory stays as it is
+
+An observer copies no checkpoint, so with other stored types its log grows until the switch.
 """
 
 from dataclasses import dataclass
