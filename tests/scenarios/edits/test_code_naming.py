@@ -19,6 +19,11 @@ def ask(stage, *without, cluster_version=0):
     return reply.message.reason
 
 
+def old_backup(sources):
+    state = RollingStage(sources).replicas[0].state
+    return Backup(b"backup", state.cluster_id, state.records())
+
+
 def assert_described(stage, index=0):
     assert stage.configuration.description == stage.replicas[index].state.user_code.encoded_description(stage.configuration.version)
 
@@ -45,10 +50,11 @@ def test_new_cluster_serves_although_only_its_leader_has_a_later_version(sources
     RollingStage(sources, editions=[CONVERTING, OLD, OLD]).assert_serves(OLD)
 
 
-def test_new_cluster_whose_upgrade_fails_is_named_before_any_call(sources, monkeypatch):
-    edition, serving = failing("False"), []
+@pytest.mark.parametrize("is_restored", [False, True], ids=["new", "restored"])
+def test_cluster_whose_first_upgrade_fails_is_named_before_any_call(sources, monkeypatch, is_restored):
+    edition, serving, backup = failing("False"), [], old_backup(sources) if is_restored else None
     monkeypatch.setattr(Part, "begin_view", lambda part: serving.append(part.state.configuration.code))
-    stage = RollingStage(sources, editions=[edition] * 3)
+    stage = RollingStage(sources, editions=[edition] * 3, backup=backup)
     assert set(serving) == {stage.configuration.code}
     assert (stage.active, stage.configuration.version) == (edition, 1)
     assert_described(stage)
@@ -59,10 +65,7 @@ def test_new_cluster_whose_upgrade_fails_is_named_before_any_call(sources, monke
 
 @pytest.mark.parametrize("edition", [NEW_FIELD, CONVERTING], ids=["field", "upgrade"])
 def test_restored_cluster_takes_its_leaders_code(sources, edition):
-    first = RollingStage(sources)
-    first.wait(SETTLED_MS)
-    state = first.replicas[0].state
-    stage = RollingStage(sources, editions=[edition] * 3, backup=Backup(b"backup", state.cluster_id, state.records()))
+    stage = RollingStage(sources, editions=[edition] * 3, backup=old_backup(sources))
     stage.assert_serves(edition)
     assert_described(stage)
 
