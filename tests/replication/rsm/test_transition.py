@@ -52,3 +52,9 @@ def test_the_cluster_version_and_the_floor_never_fall():
 @pytest.mark.parametrize(("present", "wanted", "ends_restore"), [(PENDING, 9, True), (PENDING, PENDING, False), (0, 9, False)])
 def test_a_restore_ends_where_its_floor_is_set(present, wanted, ends_restore):
     assert rules_for(replace(PRESENT, number_floor=present), replace(PRESENT, number_floor=wanted)).ends_restore == ends_restore
+
+
+@pytest.mark.parametrize(("code", "work"), [("", set()), ("0badc0de", {"replaces_log"})])
+def test_the_end_of_a_restore_is_followed_by_a_checkpoint_if_it_names_a_code(code, work):
+    pending, wanted = replace(PRESENT, number_floor=PENDING), replace(PRESENT, number_floor=5, code=code)
+    assert work_of(transition(pending, wanted, 2, ran_restored=False, is_first_entry=False)) == work
