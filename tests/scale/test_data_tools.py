@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.release, pytest.mark.thorough, pytest.mark.processes, 
 
 @pytest.mark.parametrize(
     ("arguments", "expected"),
-    [("backup", " 5,002 lines"), ("live --rounds 1", ", data sql "), ("story --calls 2000", "a record's story: ")],
+    [("backup", " 5,002 lines"), ("live --rounds 1", ", data sql "), ("story --calls 2000", " 3 lines")],
 )
 def test_measurement_reaches_its_result(arguments, expected):
     command = [sys.executable, Path(__file__).with_name("data_tools.py"), *arguments.split(), "--payments", "2000"]

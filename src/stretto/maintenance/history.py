@@ -329,16 +329,17 @@ class _Replay:
         return results
 
     def _configure(self, request: Request) -> Results | None:
-        """Commit the configuration that is the last entry. It has no effect, so a conversion runs code."""
-        state, present = self.state, self.state.configuration
-        before = conversion_of(present, state.attempted)
+        """Commit the configuration that is the last entry. A conversion runs code, unless it is a failed one with an effect."""
+        state, present, attempted = self.state, self.state.configuration, self.state.attempted
         if wanted := configuration_in(request):
             self._versions.add(wanted.version)
         self.commit()
-        self.executes |= state.log.last > 1 and conversion_of(state.configuration, state.attempted) != before
-        if not isinstance(state.machine, _NoService):
+        if has_no_service := isinstance(state.machine, _NoService):
+            state.configuration = configuration_after(present, request)
+        after = conversion_of(state.configuration, attempted if _has_failed(request) else state.attempted)
+        self.executes |= state.log.last > 1 and after != conversion_of(present, attempted)
+        if not has_no_service:
             return state.results_at(state.log.last)
-        state.configuration = configuration_after(present, request)
         return effect.results if (effect := effect_in(request)) else (encode(state.configuration.version),)  # as if it had succeeded
 
     def end(self, commit: Commit) -> None:

@@ -56,10 +56,10 @@ class Story:
         self.is_complete = False
         self.uncommitted: list[Request] = []
         self.untraced: tuple[Point, Point] | None = None
-        """The first and the last call whose changes are unknown, and may be missed."""
+        """The first and the last entry whose changes are unknown, and may be missed."""
         self._since, self._until, self._selection = since, until, selection
         self._state: State | None = None  # the item's, at the entry that is being read
-        self._doubt: Point | None = None  # the last call with unknown changes since that state
+        self._doubt: Point | None = None  # the last entry with unknown changes since that state
         self._told = b""  # the last value that was yielded
         self._is_due = True  # whether `first` or an untold state may be due before the next listed entry
 
@@ -93,11 +93,10 @@ class Story:
                         yield from self._untold()
                 effect = effect_in(request)
                 if effect is None or context.pattern in effect.changes or request.session == CONFIGURATION:
-                    point, is_listed = Point(position, time_ns), position > done and since.is_reached(position, time_ns)
-                    yield from self._examine(point, request, context, is_listed=is_listed)
-                    if request.session == CONFIGURATION and following is not None and following.origin.position == position:
-                        context.load(following)  # this snapshot goes on while that checkpoint is being written
-                        self._note(context.state_at(point))
+                    point, before = Point(position, time_ns), context.configuration
+                    yield from self._examine(point, request, context, is_listed=position > done and since.is_reached(*point))
+                    if request.session == CONFIGURATION:
+                        self._after_configuration(point, before, context, following)
             if self.is_complete:
                 return
         if position < done:  # an observer has started again, and has not caught up
@@ -112,6 +111,16 @@ class Story:
             self.end, self.is_complete = commit.end, self._until.is_reached(*commit.end)
         if not self.is_complete:
             self._note(context.state_at(commit.end))
+
+    def _after_configuration(self, point: Point, before: Configuration, context: _Context, following: Snapshot | None) -> None:
+        """The log goes on while a conversion's checkpoint is being written, so that begins the following snapshot."""
+        if context.target is None or not context.target.key:
+            return
+        if following is not None and following.origin.position == point.position:
+            context.load(following)
+            self._note(context.state_at(point))
+        elif point.position > 1 and (not before.description or context.configuration.version > before.version):
+            self._doubt, self._is_due = point, True
 
     def _note(self, state: State | None) -> None:
         """The item is known to have this state. None: the code of that time has no such item."""
