@@ -57,17 +57,17 @@ class Shop(stretto.Service):
 UPGRADE = """
     def upgrade(self, old: int) -> None:
         if old < {version}:
-            slow.compute()
+            slow.compute({version})
 """
 SLOW = """
 import time
 
-def compute():
+def compute(version):
     end = time.monotonic() + 3
     while time.monotonic() < end:
         pass
 """
-"""A library. It goes by the clock, so that it takes as long when the replicas share cores."""
+"""A library. It goes by the clock, so that it takes as long when the replicas share cores. `version` makes each statement a new one."""
 EDITS = {"method": ["method"], "field": ["field"], "both": ["method", "field"], "upgrade": ["upgrade"]}
 NAMES = {"method": "an edited method", "field": "a new field", "upgrade": "an upgrade of 3 s"}
 BATCH, CALLERS, THINK_S, PATIENT_MS = 2_000, 4, 0.01, 60_000
