@@ -40,6 +40,14 @@ def test_entry_has_the_time_and_the_seed_of_the_last_trial(sources):
     assert {(time_ns, drawn) for _, time_ns, drawn in stage.upgrades} == {stage.replicas[2].state.machine.service.drawn.value}
 
 
+def test_followers_need_not_wait_for_the_leaders_conversion(sources):
+    stage = two_appliers(sources)
+    stage.exit(0)
+    stage.settle()
+    assert [stage.replicas[index].state.configuration.version for index in (1, 2)] == [1, 2]
+    stage.assert_serves(CONVERTING)
+
+
 def test_stop_and_start_needs_no_second_trial(sources):
     stage = RollingStage(sources)
     stage.exit(0, 1, 2)
