@@ -143,7 +143,7 @@ def check_the_history(shop, calls, deployments):
     wait_for(lambda: calls_of(lines()).total() >= calls.total(), "the last calls are not listed")
     listed = lines()
     assert calls_of(listed) == calls
-    assert sum(line.get("event") == "deployment" for line in listed) == deployments
+    assert sum("old_code" in line for line in listed) == deployments
 
 
 def check_the_data(shop):
