@@ -89,7 +89,7 @@ class CheckpointCopy(Part):
     def _on_chunk(self, source: Address, message: CheckpointChunk) -> None:
         if source != self.group.leader or not self._is_led():
             return self.group.ignore("a checkpoint that was not asked for")
-        for chunk in self._early.in_order(source, message, lambda: self._copy and self._copy.request):
+        for chunk in self._early.in_order(source, message, lambda: None if self._copy is None else self._copy.request):
             if self._wanted and crc32(chunk.data) == chunk.checksum:
                 self._take(source, chunk)
         return None
