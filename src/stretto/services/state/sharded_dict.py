@@ -85,10 +85,18 @@ class PartedDict:
         part = self._parts[index]
         del part[key]
         self._size -= 1
-        if not part and self._bounds:
-            del self._parts[index], self._bounds[index - 1 if index else 0]
-        elif part.__sizeof__() > _SPARSE_BYTES * len(part):
-            self._parts[index] = dict(part.items())
+        if part.__sizeof__() > _SPARSE_BYTES * len(part):
+            self._shrink(index)
+
+    def _shrink(self, index: int) -> None:
+        """Copy a sparse part. Join it with a neighbour if they fit into one, or keys that pass through would leave ever more parts."""
+        parts = self._parts
+        for first in (index - 1, index):
+            if 0 <= first < len(self._bounds) and len(parts[first]) + len(parts[first + 1]) <= PART:
+                parts[first : first + 2] = [dict(chain(parts[first].items(), parts[first + 1].items()))]
+                del self._bounds[first]
+                return
+        parts[index] = dict(parts[index].items())
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(self._parts)
