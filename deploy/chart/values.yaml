@@ -17,7 +17,7 @@ replicas: 3
 stopped: false
 
 # Before an upgrade, a hook runs `stretto deploy --check` with the new image. To accept the harm that
-# it prints, give the OLD_NEW that it names. That covers only this edit, and not the way back.
+# it prints, give the OLD_NEW that it names, in quotes. That covers this edit, and not the way back.
 accept: ""
 
 # An existing Secret with the entries cluster.keys and http-token. Default: RELEASE-keys.
