@@ -14,12 +14,11 @@ from msgspec.structs import replace
 
 from stretto.core.timers import HELD_SUFFIX
 from stretto.services.deep_stack import on_own_stack
-from stretto.services.edits.description import ANY, ENUM, NONE, RECORD, UNION, Description, Field, IfAbsent, Record, Shape, Stored
+from stretto.services.edits.description import ANY, ENUM, NONE, RECORD, SECRET, UNION, Description, Field, IfAbsent, Record, Shape, Stored
 from stretto.services.values.models import EXTRA_KEY
 from stretto.services.values.untyped import decode_untyped, hashable
 
 MASK = "**********"
-SECRET = "SecretStr"
 SEQUENCES = frozenset(("list", "vartuple", "set", "frozenset"))
 """The kinds of type with any number of items of one type."""
 DICTS = frozenset(("dict", "frozendict"))

@@ -119,6 +119,13 @@ def test_a_harmless_edit_has_no_finding(judged, edit):
     assert judged(*edit) == []
 
 
+def test_text_may_become_a_secret_but_not_the_reverse(judged):
+    plain = SHOP.replace("uuid\n", "uuid, pydantic\n")
+    edit = "town: str", "town: pydantic.SecretStr"
+    assert judged(*edit, source=plain) == []
+    assert Harm.LOST in harms(judged(*reversed(edit), source=plain.replace(*edit)))
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("edit", "harm", "text"),

@@ -7,12 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from stretto.services.edits.description import ANY, ENUM, NONE, RECORD, UNION, Description, Field, IfAbsent, Record, Scalar, Shape
+from stretto.services.edits.description import ANY, ENUM, NONE, RECORD, SECRET, UNION, Description, Field, IfAbsent, Record, Scalar, Shape
 
 _LISTS = ("list", "vartuple")
 
 _READ_AS = {
     "int": ("decimal",),
+    "str": (SECRET,),
     "bytes": ("bytearray",),
     "bytearray": ("bytes",),
     "list": _LISTS,
@@ -90,6 +91,8 @@ class Resolution:
             yield from self._of_record(written, records, where, union)
         elif counterpart := _counterpart(written, members):
             yield from self._of_parts(written, counterpart, where)
+        elif self._is_backward and written.kind == SECRET:  # it travels as text, which the old code has always shown
+            yield from self.of(Shape("str"), read, where)
         elif written.kind == NONE:
             yield Difference(Effect.FAILS, f"{where}: None is {self._only_written}")
         else:
