@@ -12,6 +12,9 @@ A member with the active or an unknown code is *gone* once it has exited. A sile
 gone only if no executor has led for `GONE_NS`. Then so is one that reports but cannot lead: it has not started a view that was passed to
 it, or its disk is full.
 
+An executor whose data is outvoted gives an applier no effect of a new call, so it could commit nothing beside them. It gives up the lead,
+and counts as gone at once.
+
 Safety depends on none of this, since the log names the code of each position. A wrong guess only brings the switch forward. For *fit*, see
 `stretto.replication.reconfig.fitness`.
 """
@@ -50,6 +53,8 @@ class Switching(Part):
         super().__init__(shared)
         self._clock = clock
         self._announce = announce
+        self.is_outvoted: Callable[[], bool] = bool
+        """Whether we withhold our data; see `WriteComparison.withholds_state`."""
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._timeout_ns = shared.config.timeouts.ns("leader_timeout")
         self._fitness = Fitness(shared)
@@ -86,8 +91,8 @@ class Switching(Part):
         if code is None:
             return None
         is_fit = self._fitness.is_fit if state.is_applier else self.port.room_bytes is None
-        view, accepted = self.group.last_normal_view, tuple(sorted(code.accepted))
-        return CodeStatus(state.own_code, state.configuration.code, view, is_fit, accepted, self._fitness.final_time_ns())
+        view, accepted, tried_ns = self.group.last_normal_view, tuple(sorted(code.accepted)), self._fitness.final_time_ns()
+        return CodeStatus(state.own_code, state.configuration.code, view, is_fit, accepted, tried_ns, self.is_outvoted())
 
     def note(self, member: Address, message: CodeVersion) -> None:
         """Take a member's report. The operator's consent to a code holds for every replica that runs it."""
@@ -144,6 +149,8 @@ class Switching(Part):
                 part.on_codes_changed()
         if not state.is_applier:
             self._applier_ns, self._unled_ns, self._passed = None, None, {}
+            if appliers and group.is_leader and self.is_outvoted():
+                self.port.set_timer("switch", 0)
             return
         if self._applier_ns is None:
             self._applier_ns = self.port.now_ns
@@ -168,9 +175,17 @@ class Switching(Part):
         return next((members for members in holders.values() if len(members) >= self.group.quorums.majority), [])
 
     def _possible_executors(self, running: _Reports) -> list[int]:
-        """The members with the active or an unknown code that have not exited."""
+        """The members with the active or an unknown code that have not exited, and are not outvoted."""
         active, others = self.state.configuration.code, (peer for peer in self.group.peers if peer not in self.group.exited)
-        return [peer for peer in others if peer not in running or running[peer].name == active]
+        return [peer for peer in others if peer not in running or (running[peer].name == active and not running[peer].is_outvoted)]
+
+    def _other_executors(self, running: _Reports) -> list[int]:
+        """Those of them that are known to run."""
+        return [peer for peer in self._possible_executors(running) if peer in running]
+
+    def has_other_executor(self) -> bool:
+        """Whether a peer could give an applier the effects that we withhold."""
+        return bool(self._other_executors(self._running()))
 
     def _is_waiting(self) -> bool:
         """Whether no executor leads, but one may yet take over."""
@@ -182,12 +197,15 @@ class Switching(Part):
             return not possible
         return all(peer not in running or peer in self._passed or not running[peer].is_fit for peer in possible)
 
-    # An applier's steps
+    # Steps
 
     def on_timer(self) -> None:
         """Take the next step. A trial is a step of its own, since much may have happened by its end."""
         state, group = self.state, self.group
-        if not state.is_applier or group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
+        if group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
+            return
+        if not state.is_applier:
+            self._step_down_if_outvoted()
             return
         if self._is_waiting() or self._has_just_entered():
             self.port.set_timer("switch", self._retransmit_ns)
@@ -202,6 +220,12 @@ class Switching(Part):
         else:
             self._pass_lead(holders, "a majority has other code")
 
+    def _step_down_if_outvoted(self) -> None:
+        running = self._running()
+        appliers = sorted(self.shared.appliers & running.keys())
+        if appliers and self.group.is_leader and self.is_outvoted():
+            self.shared.want_view("its leader is outvoted", leader=(self._other_executors(running) or appliers)[0])
+
     def _has_just_entered(self) -> bool:
         return self.port.now_ns - self._entered_ns < self._retransmit_ns
 
@@ -210,7 +234,7 @@ class Switching(Part):
 
         The last leader may have been deposed for a lasting fault, so it does not get the lead back only because it reports first.
         """
-        executors = [peer for peer in self._possible_executors(running) if peer in running]
+        executors = self._other_executors(running)
         able = [peer for peer in executors if running[peer].is_fit or not self._fit_majority(running)]
         if len(able) > 1 and self.port.now_ns - self._entered_ns < self._timeout_ns and not self._passed:
             able = [peer for peer in able if peer != self._last_executor]

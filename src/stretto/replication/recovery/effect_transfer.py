@@ -116,7 +116,8 @@ class EffectTransfer(Part):
         self.is_withheld = is_withheld
         """Whether only a rescue or an applier gets an offer; see `WriteComparison.withholds_effects`."""
         self.is_outvoted = is_outvoted
-        """Whether no applier gets one either; see `WriteComparison.withholds_state`."""
+        """See `WriteComparison.withholds_state`."""
+        self.has_other_executor: Callable[[], bool] = bool
         limits = shared.config.limits
         self._max_bytes = min(MAX_OFFERED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 4)  # entries take up to a half
         self._chunk_bytes = max(1, min(_CHUNK_BYTES, limits.max_transfer_bytes))
@@ -125,6 +126,13 @@ class EffectTransfer(Part):
         """The handlers of the parts that fetch effects. Each ignores the chunks that it does not await."""
         self.handlers = {FetchEffects: self.on_fetch_effects, EffectsChunk: self._on_chunk}
         self.timers = {"encoded_effects": self._encoded.clear}
+
+    def withholds_from_applier(self, last: int) -> bool:
+        """Whether an applier gets no effects up to this position, since our data is outvoted.
+
+        It must get those of committed calls if no other executor is left. It could otherwise never join a majority again.
+        """
+        return self.is_outvoted() and (last > self.state.committed or self.has_other_executor())
 
     def offer(self, first: int, last: int, max_bytes: int = MAX_OFFERED_BYTES) -> Offer:
         """The offer of the effects from position `first` to `last`."""
@@ -146,7 +154,8 @@ class EffectTransfer(Part):
         log, stored = self.state.log, self.state.effects.stored
         if not (log.start < message.first <= message.last and log.matches(message.last, message.hash)):
             return self.group.ignore("unknown_effects")
-        if source < self.group.n and self.group.accepting and self.is_outvoted():  # a view change may have no other source
+        is_member_in_view = source < self.group.n and self.group.accepting  # a view change may have no other source
+        if is_member_in_view and self.withholds_from_applier(message.last):
             return self.group.ignore("outvoted")
         key = message.first, message.hash
         if key not in self._encoded:
