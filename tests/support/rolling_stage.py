@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from stretto import catalog
 from stretto.core.cluster_version import CLUSTER_VERSION
+from stretto.core.code_names import Label
 from stretto.core.config import Limits
 from stretto.core.node import Ended
 from stretto.services.codec import ServiceCodec
@@ -78,6 +79,7 @@ class RollingStage(Stage):
     - `cut`: the pairs of source and destination whose messages are lost.
     - `fees`: the result of each answered payment, by its key.
     - `upgrades`: the replica, the time and the random number of each run of `upgrade`, trials included.
+    - `label`: the one that further starts give.
     - `on_upgrade(index)`: is called within each such run.
     """
 
@@ -85,7 +87,7 @@ class RollingStage(Stage):
         self._sources, self._cluster_version, self._backup = sources, cluster_version, options.pop("backup", None)
         self.editions = dict(enumerate(editions or [OLD] * n))
         self.cut, self.fees, self.upgrades, self._names, self._keys = set(), {}, [], {}, 0
-        self.on_upgrade = lambda index: None
+        self.on_upgrade, self.label = lambda index: None, ""
         self._codec = ServiceCodec(sources.load(OLD))
         super().__init__(catalog.protocol(protocol), n, self._new_machine, durable=durable, limits=Limits(**options))
         self.caller = self.client()
@@ -108,6 +110,7 @@ class RollingStage(Stage):
         for each in (service, getattr(service, "previous", None) or service):
             each._probe = staticmethod(lambda *seen: self._probe(index, *seen))
         machine = ServiceMachine(service)
+        machine.user_code.label = Label(given=self.label)
         self._names[machine.user_code.checksum] = self.editions[index]
         return machine
 

@@ -92,12 +92,13 @@ def test_rise_needs_one_name_on_the_members_that_it_includes(sources):
     assert stage.replicas[2].state.is_applier
 
 
-@pytest.mark.parametrize("edition", [OLD, NEW_FIELD], ids=["same", "other"])
-def test_member_that_was_down_for_the_rise_catches_up(sources, edition):
+@pytest.mark.parametrize(("edition", "label"), [(OLD, ""), (NEW_FIELD, ""), (OLD, "next image")], ids=["same", "other", "label"])
+def test_member_that_was_down_for_the_rise_catches_up(sources, edition, label):
     stage = RollingStage(sources, cluster_version=8)
     stage.exit(2)
     assert stage.pay()
     assert ask(stage, 2, cluster_version=9) == ""
+    stage.label = label
     stage.roll(edition, 2)
     stage.exit(1)
     stage.assert_serves(OLD)
