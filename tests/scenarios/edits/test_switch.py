@@ -323,6 +323,15 @@ def test_version_with_previous_rises_only_once_all_replicas_have_it(sources, dur
     assert stage.configuration.description == stage.replicas[0].state.user_code.encoded_description(2)
 
 
+def test_unjudged_start_with_other_types_in_memory_exits_before_it_counts_as_recovered(sources):
+    """Two such replicas would be left with the only copies of the state, which the active code could not take."""
+    stage = RollingStage(sources, durable=False)
+    stage.roll(NEW_FIELD, 2)
+    assert len(stage.events("stopped")) == 1
+    stage.roll(OLD, 2)
+    stage.assert_serves(OLD)
+
+
 def test_upgrade_that_would_come_after_calls_in_memory_is_refused(sources):
     stage = two_appliers(sources, UPGRADING, durable=False)
     assert not stage.replicas[1].metrics()["is_fit"]
