@@ -26,6 +26,7 @@ def test_no_call_changes_and_replicas_without_their_data_recover():
 
 
 def test_a_replica_that_executes_a_stored_call_with_the_new_code_is_a_violation(monkeypatch):
+    monkeypatch.setattr("stretto.lab.simulation.faults.edits._SHARE_OF_LIBRARIES", 1)
     monkeypatch.setattr(OfferedEffects, "expect", lambda *_: None)
     assert "call changed" in (result.violation and result.violation.kind for result in results(12))
 

@@ -33,13 +33,14 @@ class ExecutionObserver:
 
     def activate(self, edition: Edition, name: str) -> None:
         """The committed log names this edition from now on."""
-        self._reference.install(edition, lambda entropy: self._latest.get((self._reference.log_hash(), entropy)))
+        self._reference.install(edition)
+        self._reference.book = lambda entropy: self._latest.get((self._reference.log_hash(), entropy))
         self._reference.on_call = partial(self._note_code, "the committed log", name, self._reference)
 
-    def attach(self, address: Address, machine: EditableMachine, edition: Edition, name: str, fees: Fees) -> None:
+    def attach(self, address: Address, machine: EditableMachine, name: str, fees: Fees) -> None:
         """Observe the state machine of a process that begins at this address, and books these fees."""
         self._unsynced[address] = {}
-        machine.install(edition, partial(self._book, address, machine, fees))
+        machine.book = partial(self._book, address, machine, fees)
         machine.on_call = partial(self._note_code, f"the process on machine {address}", name, machine)
 
     def _note_code(self, who: str, name: str, machine: EditableMachine) -> None:

@@ -114,6 +114,7 @@ class Rollouts:
         self._files = dict.fromkeys(world.group, self.active)  # what the next start loads
         self._processes = dict(self._files)
         self._starts: dict[Address, tuple[UserCode, StoredCode]] = {}  # the last judged one on each machine
+        self._admitted: dict[Address, EditableMachine] = {}  # until its replica is built
         self.executions.activate(self.active, self._names[self.active])
 
     # Editions
@@ -121,6 +122,9 @@ class Rollouts:
     def _added(self, edition: Edition) -> Edition:
         self._names[edition] = name_of(self._reference.of_edition(edition).code.checksum, edition.label)
         return edition
+
+    def _edition_named(self, name: str) -> Edition:
+        return next(edition for edition, known in self._names.items() if known == name)
 
     def turn(self) -> str:
         """Want another edition. Returns which of the `EDITS` that is."""
@@ -183,6 +187,7 @@ class Rollouts:
         self._starts[host.address] = code, stored
         objection = objection_to_start(code, stored, self._ask_peers(host), lambda peer: peer.description, durable=host.durable)
         if not objection or host.node is None:  # the checkers need a node of each member
+            self._admitted[host.address] = machine
             return True
         host.report("stopped", reason=objection)
         return False
@@ -204,11 +209,12 @@ class Rollouts:
 
     def _observed(self, member: Address, address: Address) -> StateMachine:
         edition = self._processes[member]
-        machine, added = self._reference.of_edition(edition), edition.fees.added + _LIBRARY_FEE * self._libraries
-        self.executions.attach(address, machine, edition, self._names[edition], edition.fees._replace(added=added, assigned=added))
+        machine = self._admitted.pop(member, None) or self._reference.of_edition(edition)
         if member in self._starts:
             code, judged = machine.code, self._starts[member][0]
             code.replaces, code.accepted, code.accepts_loss = judged.replaces, judged.accepted, judged.accepts_loss
+        added = edition.fees.added + _LIBRARY_FEE * self._libraries
+        self.executions.attach(address, machine, self._names[edition], edition.fees._replace(added=added, assigned=added))
         return cast(StateMachine, machine)
 
     def twin_of(self, address: Address) -> StateMachine:
@@ -244,7 +250,8 @@ class Rollouts:
             host.forget()
             lifecycle.lose_state(host)
         else:
-            self._files[host.address] = self.active
+            needed = host.node.state.converting_code
+            self._files[host.address] = self._edition_named(needed) if needed else self.active
         lifecycle.restart(host)
 
     # The committed log
@@ -254,12 +261,12 @@ class Rollouts:
         self.executions.has_names |= bool(name)
         if name in ("", self._names[self.active]):
             return
-        old, new = self.active, next(edition for edition, known in self._names.items() if known == name)
+        old, new = self.active, self._edition_named(name)
         if not set(old.fees.fields) <= set(new.fees.fields) and not self._has_consent(new):
             raise Violation("refused code active", f"code {name} drops a field of code {self._names[old]}, without consent")
-        version = self._reference.first_code_version + new.rises
+        rises = self._reference.first_code_version + new.rises > self._reference.version
         self.switches += 1
-        self.conversions += new.fees.fields != old.fees.fields or (version > self._reference.version and not new.has_previous)
+        self.conversions += new.fees.fields != old.fees.fields or (rises and self._options.has_disks and not new.has_previous)
         self.active = new
         self._reference.keep_fields(new.fees.fields)
         self.executions.activate(new, name)
@@ -284,22 +291,31 @@ class Rollouts:
     def _finish(self, *_: Any) -> None:
         if not self._is_finishing:
             return
-        has_executor = any(self._processes[host.address] == self.active for host in self.lifecycle.running())
+        running = self.lifecycle.running()
+        has_executor = any(self._processes[host.address] == self.active for host in running)
+        if awaited := next(filter(None, (host.node.metrics()["awaited_code"] for host in running)), ""):
+            self.wanted, has_executor = self._edition_named(awaited), False
+        elif not self._is_acceptable(self.wanted):
+            self.wanted = self.active
         if self._has_served or not (self._must_serve_as_left and has_executor):
             self._replace_one()
         self._world.at(self._world.now_ns + _STEP_NS, self._finish)
 
     def _replace_one(self) -> None:
         """Raises TooManyLost if that would cost the majority its state, however long the operator waited."""
-        if not self._is_acceptable(self.wanted):
-            self.wanted = self.active
         lifecycle, outdated = self.lifecycle, self.outdated()
-        if host := next((host for host in lifecycle.may_crash() if host in outdated), None):
+        if host := next((host for host in lifecycle.may_crash() if host in outdated and not self._is_converting(host)), None):
             lifecycle.crash(host)
             self.give(host)
             lifecycle.restart(host)
         elif outdated and not self._options.has_disks and sum(map(lifecycle.is_gone, lifecycle.replicas)) >= lifecycle.max_lost:
             raise TooManyLost
+
+    def _is_converting(self, host: Machine) -> bool:
+        """Whether this replica has yet to store the checkpoint of its conversion, without which other code cannot start there."""
+        state = host.node.state
+        written = state.checkpoints.upgrade_written
+        return host.durable and state.may_store and (written is None or (written > 0 and not host.is_compacted(written)))
 
     def unfinished_rollout(self) -> str:
         """What is left of the last rollout; empty if nothing."""
