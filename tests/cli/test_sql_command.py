@@ -86,6 +86,9 @@ def cells(output):
         ("SELECT count(credits) FROM empty", [0]),
         ("FROM reports", ["daily", 10**9 + 1, 0, 0, 0]),
         ("SELECT [{'a': 0::DECIMAL(9, 8), 'b': '[1]'::JSON}] FROM fees", [[{"a": "0.00000000", "b": [1]}]]),
+        ("SELECT to_json([value, value + 12345678901234567]) FROM fees", [[0.12, "12345678901234567.12"]]),
+        ("SELECT sum(value) = 0.124, coalesce(sum(value), 0.0) FROM fees", [False, "0.12"]),
+        ("SELECT decimal_division(sum(value)::DECIMAL(18, 2), 7, 4) FROM fees", ["0.0171"]),
     ],
 )
 def test_result_is_exact_without_a_warning(ask, query, expected):
@@ -104,6 +107,8 @@ def test_result_is_exact_without_a_warning(ask, query, expected):
         ("COPY fees TO 'f.csv'; CREATE TEMP TABLE f AS FROM 'f.csv'; SELECT credits * value FROM entries, f", "floats"),
         ("SELECT median(value) FROM fees", "cuts its result to 2 places"),
         ("SELECT sum(credits) FROM entries UNION ALL SELECT sum(value) FROM fees", "rounds decimals to 2 places"),
+        ("SELECT greatest(sum(value), 0.125) FROM fees", "rounds decimals to 2 places"),
+        ("SELECT {'x': [sum(credits)]} FROM entries UNION ALL SELECT {'x': [sum(value)]} FROM fees", "rounds decimals to 2 places"),
     ],
 )
 def test_rounding_gets_a_warning(ask, query, warning):

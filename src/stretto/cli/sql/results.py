@@ -3,6 +3,7 @@
 import csv
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from decimal import Decimal
 from io import StringIO
 from itertools import chain, islice
 from typing import Any
@@ -63,7 +64,7 @@ def _plain(kind: Any, value: Any) -> Any:
         case "decimal", _:
             return f"{value:f}"
         case "varchar", _:
-            return json.loads(value) if str(kind) == "JSON" else value
+            return json.loads(value, parse_float=_exact) if str(kind) == "JSON" else value
         case "list" | "array", _:
             return [_plain(kind.children[0][1], item) for item in value]
         case "struct", dict():
@@ -72,6 +73,11 @@ def _plain(kind: Any, value: Any) -> Any:
             (_, key_kind), (_, item_kind) = kind.children
             return {_plain(key_kind, key): _plain(item_kind, item) for key, item in value.items()}
     return msgspec.to_builtins(value)
+
+
+def _exact(number: str) -> float | str:
+    """SQL's `to_json` writes a decimal as a number. It stays text if a float would round it."""
+    return float(number) if Decimal(repr(float(number))) == Decimal(number) else number
 
 
 def _text(value: Any) -> Any:

@@ -35,15 +35,29 @@ def _has_decimals(database: DuckDBPyConnection) -> bool:
 
 def _warning_of(node: dict[str, Any]) -> str:
     match node:
-        case {"return_type": result, "children": [{"return_type": {"id": "DECIMAL", "type_info": {"scale": given}}} as argument, *_]}:
+        case {"return_type": result, "children": [{"return_type": given} | {"value": {"type": given}} as argument, *_]}:
             name = node.get("qname", {}).get("path", [""])[-1]
         case _:
             return ""
-    match result:
-        case {"id": "DOUBLE" | "FLOAT"} if argument["type"] != "VALUE_CONSTANT":
+    if node["type"] == "OPERATOR_CAST" and (places := _places_after_rounding(given, result)) is not None:
+        return f"the query rounds decimals to {places} places; cast all sides of a UNION, CASE or IN to one type"
+    match given, result:
+        case {"id": "DECIMAL"}, {"id": "DOUBLE" | "FLOAT"} if argument["type"] != "VALUE_CONSTANT":
             return "the query turns decimals into floats; for money, use decimal_division and decimal_average"
-        case {"id": "DECIMAL", "type_info": {"width": 38, "scale": scale}} if node["type"] == "OPERATOR_CAST" and scale < given:
-            return f"the query rounds decimals to {scale} places; cast all sides of a UNION, CASE or IN to one type"
-        case {"id": "DECIMAL"} if name in _INTERPOLATING:
-            return f"{name} cuts its result to {given} places; cast its argument to more places, if you need them"
+        case {"id": "DECIMAL", "type_info": {"scale": scale}}, {"id": "DECIMAL"} if name in _INTERPOLATING:
+            return f"{name} cuts its result to {scale} places; cast its argument to more places, if you need them"
     return ""
+
+
+def _places_after_rounding(given: Any, result: Any) -> int | None:
+    """None unless a cast between these types takes places from a decimal to fit 38 digits, be it within a list or a struct."""
+    match given, result:
+        case {"id": "DECIMAL", "type_info": {"scale": before}}, {"id": "DECIMAL", "type_info": {"width": 38, "scale": int(after)}}:
+            return after if after < before else None
+        case dict(), dict():
+            parts = [(part, result.get(name)) for name, part in given.items()]
+        case list(), list():
+            parts = [*zip(given, result, strict=False)]
+        case _:
+            return None
+    return next((places for pair in parts if (places := _places_after_rounding(*pair)) is not None), None)
