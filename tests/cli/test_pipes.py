@@ -12,6 +12,7 @@ from stretto.cli.kv import Store
 from stretto.cli.main import run
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from support.hosting import patient
+from support.waiting import wait_for
 
 
 @pytest.mark.processes
@@ -38,6 +39,20 @@ def test_backup_passes_through_pipes_and_failures_have_an_exit_status(tmp_path):
     cut = backup("verify", "-", piped=made.stdout[:-1])
     assert (cut.returncode, b"cut off" in cut.stderr) == (2, True)
     assert [*temporary.iterdir(), *cluster.directory.glob("-")] == []
+
+
+@pytest.mark.processes
+@pytest.mark.thorough
+def test_backup_for_standard_output_does_not_outlast_a_kill(tmp_path):
+    program = """
+from stretto.cli.shared.pipes import output_file
+with output_file("-") as file:
+    file.write_bytes(bytes(10_000_000))
+"""
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, env=os.environ | {"TMPDIR": str(tmp_path)}) as process:
+        assert process.stdout.read(1)
+        process.kill()
+    wait_for(lambda: not any(tmp_path.iterdir()))
 
 
 @pytest.mark.parametrize("words", ["make - --config unused.toml", "verify -", "dump -", "rescue replica-0.data - --config unused.toml"])

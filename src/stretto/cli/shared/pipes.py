@@ -7,11 +7,12 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory, TemporaryFile, gettempdir
+from tempfile import TemporaryFile, gettempdir
 
 import click
 
 from stretto.core.errors import StrettoError
+lazy from stretto.cli.shared.scratch import scratch_directory
 
 DASH = "-"
 
@@ -44,8 +45,8 @@ def output_file(name: str) -> Iterator[Path]:
         return
     if sys.stdout is None or sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal or closed; redirect it, or name a file")
-    with TemporaryDirectory(prefix="stretto-") as directory:
-        yield (file := Path(directory, "output"))
+    with scratch_directory() as directory:
+        yield (file := directory / "output")
         try:
             with file.open("rb") as source, open(sys.stdout.fileno(), "wb", closefd=False) as output:
                 shutil.copyfileobj(source, output)

@@ -16,10 +16,10 @@ from duckdb import StatementType
 from stretto.cli.backup_dump import OpenBackup, checked_backup
 from stretto.cli.shared.interrupts import ended_by_signals
 from stretto.cli.shared.output import STDERR, ListProgress, echo
+from stretto.cli.shared.scratch import scratch_directory
 from stretto.cli.sql.columns import distinct_names
 from stretto.cli.sql.results import print_result
 from stretto.cli.sql.rounding import rounding_warnings
-from stretto.cli.sql.scratch import scratch_directory
 from stretto.cli.sql.tables import Table
 from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ConfigurationError, StrettoError

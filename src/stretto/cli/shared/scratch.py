@@ -12,7 +12,7 @@ _CLEANER = "import shutil, sys; sys.stdin.read(); shutil.rmtree(sys.argv[1], ign
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
-    """DuckDB names its files itself, so they cannot be nameless. Another process removes them once its pipe from this one is closed.
+    """For copies of the data that need a name. Another process removes them once its pipe from this one is closed.
 
     That process has a session of its own, which a signal to the shell's job does not reach.
     """
