@@ -2,12 +2,13 @@
 
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Literal, NamedTuple
+from pathlib import PurePosixPath
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 import pytest
 from msgspec.msgpack import encode
-from pydantic import BaseModel, SecretStr
+from pydantic import AnyUrl, BaseModel, SecretStr
 
 from stretto import Service, operation
 from stretto.services.codec import ServiceCodec
@@ -41,6 +42,14 @@ class Sparse(msgspec.Struct, omit_defaults=True, rename="camel"):
     unit_price: Decimal = Decimal("1.50")
     tags: list[str] = []
     pin: SecretStr = PIN
+
+
+class Settings(msgspec.Struct, omit_defaults=True):
+    folder: PurePosixPath = PurePosixPath("/srv")
+    voucher: Voucher = Voucher(number="7")
+    hook: AnyUrl = AnyUrl("https://ada:hunter2@example.com")
+    card: Card = Card.model_construct(number="hunter2")
+    anything: Any = (PIN,)
 
 
 class Point(NamedTuple):
@@ -84,6 +93,12 @@ def test_each_secret_is_masked_alone(declared, value, shown):
 
 def test_record_by_name_has_the_fields_that_its_encoding_omits():
     assert read(Sparse, encode_value(Sparse()), by_name=True) == {"unit_price": "1.50", "tags": [], "pin": MASK}
+
+
+def test_omitted_default_is_known_unless_it_may_hold_a_secret():
+    shown = read(Settings, encode_value(Settings()), by_name=True)
+    assert (shown["folder"], shown["voucher"], shown["hook"]) == ("/srv", {"kind": "voucher", "number": "7"}, MASK)
+    assert b"hunter2" not in encode(describe_type(Settings)[0])
 
 
 def test_undeclared_field_is_dropped():

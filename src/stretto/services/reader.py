@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from stretto.core.timers import HELD_SUFFIX
 from stretto.services.deep_stack import on_own_stack
 from stretto.services.edits.description import ANY, ENUM, NONE, RECORD, SECRET, UNION, Description, Field, IfAbsent, Record, Shape, Stored
-from stretto.services.values.models import EXTRA_KEY
+from stretto.services.values.models import EXTRA_KEY, SECRET_ENDINGS
 from stretto.services.values.untyped import decode_untyped, hashable
 
 MASK = "**********"
@@ -228,10 +228,10 @@ def _slots_of(record: Record, secret_names: Collection[str]) -> Iterator[_Slot]:
 
 
 def _default(field: Field) -> Any:
-    """A description lacks a default that may hold a secret."""
+    """A description lacks a default that may hold a secret, as a URL may."""
     if field.default:
         return decode_untyped(field.default)
-    is_secret = kinds_in(field.shape) - {UNION, NONE} == {SECRET}
+    is_secret = all(kind.endswith(SECRET_ENDINGS) for kind in kinds_in(field.shape) - {UNION, NONE})
     return MASK if is_secret and field.if_absent is IfAbsent.DEFAULT else _ABSENT
 
 

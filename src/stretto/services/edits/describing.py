@@ -39,7 +39,7 @@ from stretto.services.undo_log import Container
 from stretto.services.values.declared import _named_parts, is_opaque
 from stretto.services.values.encoding import encode_plain, encode_value
 from stretto.services.values.evolution import _is_constant, _is_positional
-from stretto.services.values.models import ModelUnion, expand, is_model
+from stretto.services.values.models import ModelUnion, enc_hook, expand, is_model, may_hold_secret
 
 _CONTAINERS = (Timers, SortedMap, Map, SortedSet, List, Cell)
 _SCALARS: dict[str, Any] = {NONE: None, "bool": bool, "int": int, "float": float, "str": str, "bytes": bytes}
@@ -214,11 +214,25 @@ def _with_default(field: Field, info: inspect.Field) -> Field:
 
 def _without_secret(default: Any, info: inspect.Type) -> bytes:
     """The encoded default; empty if it may hold a secret or a URL. Nothing makes a `SecretStr` of a default that is plain text."""
-    parts = _named_parts(info, expand_models=False, all_mappings=True)
-    if default in (None, (), [], {}) or not any(isinstance(part, inspect.CustomType) for _, part in parts):
+    if default in (None, (), [], {}) or not any(map(may_hold_secret, _custom_classes(info, set()))):
         with suppress(TypeError):  # `Any` may hold a secret too
-            return encode_plain(default)
+            return msgspec.msgpack.encode(default, enc_hook=_refuse_secret, order="deterministic")
     return b""
+
+
+def _custom_classes(info: inspect.Type, found: set[Any]) -> set[Any]:
+    """Add those within a type, also within its models."""
+    for _, part in _named_parts(info, expand_models=False, all_mappings=True):
+        if isinstance(part, inspect.CustomType) and part.cls not in found:
+            found.add(part.cls)
+            _custom_classes(expand(part), found)
+    return found
+
+
+def _refuse_secret(value: Any) -> Any:
+    if may_hold_secret(type(value)):
+        raise TypeError("a description holds no secret")
+    return enc_hook(value)
 
 
 def _may_fit(default: Any, shape: Shape) -> bool:
