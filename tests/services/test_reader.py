@@ -13,7 +13,7 @@ from pydantic import AnyUrl, BaseModel, SecretStr
 from stretto import Service, operation
 from stretto.services.codec import ServiceCodec
 from stretto.services.edits.describing import describe_methods, describe_type
-from stretto.services.reader import MASK, Reader, secret_names_in
+from stretto.services.reader import MASK, Reader
 from stretto.services.values.encoding import encode_value
 from stretto.services.values.models import adapt
 
@@ -129,5 +129,5 @@ def test_call_has_its_arguments_by_name():
 
 def test_text_is_masked_under_the_name_of_a_secret():
     description = describe_methods(Bank)
-    reader = Reader(description, secret_names=secret_names_in(description))
+    reader = Reader(description, later=description)
     assert reader.arguments("note", ServiceCodec(Bank).encode("note", ["hunter2", "hello"])) == {"pin": MASK, "text": "hello"}

@@ -156,8 +156,9 @@ class Story:
                 self._state, self._doubt = State(point, changes[max(changes)][-1], before.description), None
                 self._told, self._is_due = bytes(self._state.change.value) if is_listed else self._told, True
             if is_listed:
-                caller = context.caller_of(request, point.position)
-                yield Written(Entry(*point, request, effect.results, None, caller, before.description), changes)
+                caller, large = context.caller_of(request, point.position), dict(effect.large)
+                results = tuple(large.get(result, result) for result in effect.results)
+                yield Written(Entry(*point, request, results, None, caller, before.description), changes)
 
 
 class _Context:

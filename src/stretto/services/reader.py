@@ -65,16 +65,30 @@ class Reader:
     """Reads the values of one description. Its methods raise msgspec.DecodeError if the bytes do not fit.
 
     A record has the form that it has in JSON calls. With `by_name`, each is a dict of all its fields, by their names in Python.
-    `secret_names`: the fields and parameters whose text is masked although their type is `str`.
+    Text may have become a secret since. So it is masked too if the `later` description has a secret under the same name: that of a
+    field or a parameter, of a container, or of the method that has returned it.
     """
 
-    def __init__(self, description: Description, *, by_name: bool = False, secret_names: Collection[str] = ()) -> None:
+    def __init__(self, description: Description, *, by_name: bool = False, later: Description | None = None) -> None:
         self.description = description
         self.containers = {name: _contents(each) for name, each in description.containers.items() if not name.endswith(HELD_SUFFIX)}
         """Those that the service has declared."""
         self._by_name = by_name
+        self._results = {tag: method.result for tag, method in description.methods.items()}
+        secret_names = set[str]() if later is None else _secret_names_in(later)
         self._slots = [[*_slots_of(record, secret_names)] for record in description.records]
         self._record_readers: dict[int, Read] = {}
+        if later is not None:
+            self._mask_containers_and_results(later)
+
+    def _mask_containers_and_results(self, later: Description) -> None:
+        for name, contents in self.containers.items():
+            if name in later.containers and SECRET in kinds_in(later.containers[name].state):
+                self.containers[name] = contents._replace(value=_as_secret(contents.value))
+        secret_results = {method.name for method in later.methods.values() if SECRET in kinds_in(method.result)}
+        for tag, method in self.description.methods.items():
+            if method.name in secret_results:
+                self._results[tag] = _as_secret(method.result)
 
     def value(self, shape: Shape, encoded: bytes | Raw) -> Any:
         """One value of a type of the description."""
@@ -109,7 +123,7 @@ class Reader:
 
     def result(self, tag: str, encoded: bytes) -> Any:
         """The result of a call that has not failed."""
-        return self.value(self.description.methods[tag].result, encoded)
+        return self.value(self._results[tag], encoded)
 
     def fields(self, record: Shape) -> dict[str, Shape]:
         """The types in the dict that a record becomes `by_name`. That includes the tag of a struct, and the extra fields of a model."""
@@ -194,7 +208,7 @@ class Reader:
         return has_other_tag, len(stored.keys() ^ {slot.key for slot in slots})
 
 
-def secret_names_in(description: Description) -> set[str]:
+def _secret_names_in(description: Description) -> set[str]:
     """The names of the fields and parameters that hold secrets themselves."""
     return {field.name for record in description.records for field in record.fields if SECRET in kinds_in(field.shape)}
 
