@@ -34,6 +34,7 @@ from stretto.replication.rsm.effects import digest_results
 from stretto.replication.rsm.history_rules import DROPPED, conversion_of
 from stretto.replication.rsm.number_floor import PENDING
 from stretto.replication.rsm.query_results import with_queries
+from stretto.replication.rsm.schema import is_edited
 from stretto.replication.rsm.state import ReplicatedState
 from stretto.replication.rsm.transition import transition
 from stretto.services.edits.description import Description, decode_description
@@ -651,9 +652,14 @@ class Rewind:
 
     def _chunks_of(self, replay: _Replay) -> Iterator[StoredChunk]:
         replay.commit()
-        replay.state.request_checkpoint(self._position - 1)
+        state = replay.state
+        state.request_checkpoint(self._position - 1)
+        if (checkpoint := state.checkpoint) is not None and is_edited(state.configuration, state.machine):
+            # This code encodes the values by its own types, which the description of that time would misread.
+            undescribed = msgspec.structs.replace(checkpoint.head.configuration, description=b"")
+            checkpoint.head = msgspec.structs.replace(checkpoint.head, configuration=undescribed)
         assembly = Assembly()
-        for chunk in replay.state.pieces():
+        for chunk in state.pieces():
             yield without_sessions(chunk, assembly)
 
 
