@@ -251,6 +251,19 @@ def test_deposed_leader_does_not_get_the_lead_back_from_a_canary(sources):
     stage.assert_serves(OLD)
 
 
+def test_lead_does_not_bounce_off_an_executor_that_lags(sources):
+    """It needs a checkpoint, which an applier with other stored types cannot give."""
+    stage = RollingStage(sources, checkpoint_operations=4)
+    stage.roll(NEW_FIELD, 2)
+    stage.exit(1)
+    assert all(stage.pay() for _ in range(30))
+    stage.exit(0)
+    stage.roll(OLD, 1)
+    assert len(stage.events("view change")) < 50
+    stage.roll(OLD, 2)
+    stage.assert_serves(OLD)
+
+
 def test_operator_cannot_move_the_lead_to_an_applier(sources):
     stage = two_appliers(sources, EDITED)
     order(stage.replicas[0], OPERATOR, TransferLeadership(1, 2))

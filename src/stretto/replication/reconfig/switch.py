@@ -232,12 +232,16 @@ class Switching(Part):
     def _yield_to_executor(self, running: _Reports, holders: Sequence[int]) -> None:
         """Pass the lead to an executor that has reported since our view began. One with a full disk is better than none.
 
-        The last leader may have been deposed for a lasting fault, so it does not get the lead back only because it reports first.
+        The last leader may have been deposed for a lasting fault, so it does not get the lead back only because it reports first. One that
+        lags passes the view back, so it first gets the time to enter ours.
         """
         executors = self._other_executors(running)
         able = [peer for peer in executors if running[peer].is_fit or not self._fit_majority(running)]
-        if len(able) > 1 and self.port.now_ns - self._entered_ns < self._timeout_ns and not self._passed:
+        is_early = self.port.now_ns - self._entered_ns < self._timeout_ns
+        if len(able) > 1 and is_early and not self._passed:
             able = [peer for peer in able if peer != self._last_executor]
+        if is_early:
+            able = [peer for peer in able if peer not in self._passed or running[peer].view == self.group.view]
         if heard := [peer for peer in able if peer in self._heard_in_view]:
             self._pass_lead(heard, "its leader lacks the active code")
         else:
