@@ -1,11 +1,12 @@
 """Only its own code runs a conversion of the data. Other code gets its checkpoint, or its failure."""
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from stretto.replication.messages import CONFIGURATION, Offer, Request, StartView, StoredChunk, ViewBegins, ViewEntered
 from stretto.replication.rsm.config_entries import encode_configuration
-from support.applier_stage import CORRECTED, MS, NEW_FIELD, NEW_METHOD, OLD, SWITCH_NS, UPGRADE, Cluster
+from support.applier_stage import CORRECTED, MS, NEW_FIELD, NEW_METHOD, OLD, SETTLED_NS, SWITCH_NS, UPGRADE, Cluster
 
 pytestmark = pytest.mark.thorough
 
@@ -171,6 +172,37 @@ def test_with_consent_corrected_code_runs_a_conversion_that_no_call_follows(sour
     start_all(cluster, CORRECTED, accepts_edit=True)
     cluster.pay(1)
     assert (cluster.fees(), cluster.appliers()) == ({0: 200, 1: 2}, [])
+
+
+def test_corrected_code_is_fit_on_the_checkpoint_that_it_has_converted_elsewhere(sources):
+    cluster, _ = with_uncommitted_conversion(sources, holders=2)
+    cluster.start(1, CORRECTED, accepts_edit=True)
+    cluster.start(2, UPGRADE)
+    cluster.run_until(lambda: cluster.replicas[1].state.substituted_code, lambda flight: not isinstance(flight.message, ViewBegins))
+    cluster.crash(2)
+    cluster.run(SETTLED_NS)
+    for index in (0, 2):
+        cluster.start(index, CORRECTED, accepts_edit=True)
+    cluster.pay(1)
+    assert (cluster.fees(), cluster.appliers()) == ({0: 200, 1: 2}, [])
+
+
+@pytest.mark.parametrize("survivor", range(3))
+def test_faulty_code_that_survives_its_conversion_serves_nothing_beside_the_corrected_one(sources, survivor):
+    cluster, _ = with_uncommitted_conversion(sources, holders=2)
+    for index in range(3):
+        cluster.start(index, UPGRADE if index == survivor else CORRECTED, accepts_edit=index != survivor)
+    assert cluster.outcome(cluster.call(cluster.caller, msgspec.msgpack.encode(("fees",)))) == {0: 200}
+
+
+def test_corrected_code_neither_stores_its_conversion_nor_applies_the_named_codes_calls_to_it(sources):
+    cluster = without_checkpoints(sources)
+    cluster.run(SETTLED_NS)
+    state = cluster.start(2, CORRECTED, accepts_edit=True).state
+    cluster.run(SWITCH_NS)
+    cluster.send_payment(1)
+    cluster.run(SETTLED_NS)
+    assert (cluster.fees_at(1), cluster.fees_at(2), state.may_store) == ({0: 100, 1: 2}, {0: 200}, False)
 
 
 def test_no_consent_covers_a_conversion_that_a_call_follows(sources):

@@ -82,8 +82,7 @@ class Fitness:
         """What forbids even a trial. The memory of an earlier trial may still count as used, so only the first is estimated."""
         state, active = self._state, self._state.configuration
         assert state.user_code is not None
-        is_judged = not state.substituted_code  # the data is then what our own `upgrade` has stored
-        if is_judged and (objection := state.user_code.objection_to(active.code, active.description, durable=self._port.durable)):
+        if objection := state.user_code.objection_to(active.code, active.description, durable=self._port.durable):
             return objection
         if self.upgrades and self.trial is None and (missing := bytes_missing_to_upgrade(state.machine, self._port.memory)):
             return f"the upgrade needs {missing / 1e6:.1f} MB more memory; delete data, or raise the limit"

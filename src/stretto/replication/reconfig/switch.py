@@ -193,6 +193,8 @@ class Switching(Part):
 
     def _are_executors_gone(self, running: _Reports) -> bool:
         possible = self._possible_executors(running)
+        if self.state.substituted_code:  # their conversion has stored other data than ours
+            return True
         if self._is_waiting():
             return not possible
         return all(peer not in running or peer in self._passed or not running[peer].is_fit for peer in possible)
@@ -235,6 +237,8 @@ class Switching(Part):
         The last leader may have been deposed for a lasting fault, so it does not get the lead back only because it reports first. One that
         lags passes the view back, so it first gets the time to enter ours.
         """
+        if self.state.substituted_code and self._is_waiting():  # a majority may yet report our code
+            return
         executors = self._other_executors(running)
         able = [peer for peer in executors if running[peer].is_fit or not self._fit_majority(running)]
         is_early = self.port.now_ns - self._entered_ns < self._timeout_ns

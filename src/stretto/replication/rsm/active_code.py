@@ -9,6 +9,7 @@ commit. There are two exceptions, without which a faulty `upgrade` would keep ev
 
 - A conversion that has failed has changed nothing. Its effect is the failure, and any code may append it with that.
 - An `upgrade` that ends its process leaves no effect. With the operator's consent, other code runs the entry, unless a call follows it.
+  Its data may then differ from that of the named code. So it applies no effect to that data, and switches as soon as it has a majority.
 """
 
 from collections.abc import Mapping, Sequence

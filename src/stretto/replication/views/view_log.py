@@ -137,7 +137,8 @@ class ViewLog(Part):
 
     def can_adopt(self, base: int, entries: Sequence[Request]) -> bool:
         """Whether we have the code or the effect for each of these entries after `base`."""
-        return self.state.can_adopt(base, entries, self._offered.held)
+        has_our_code = self.group.is_leader or self.shared.codes.get(self.group.leader) == self.state.own_code
+        return self.state.can_adopt(base, entries, self._offered.held, has_our_code=has_our_code)
 
     def _ask(self) -> None:
         if self._is_refused:
