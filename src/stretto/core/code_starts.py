@@ -83,6 +83,14 @@ def majority_serves(active: str, peers: Sequence[Peer]) -> bool:
     return bool(active) and sum(peer.is_normal and peer.active_code == active for peer in peers) > (len(peers) + 1) // 2
 
 
+def is_verdict_final(active: str, peers: Sequence[Peer]) -> bool:
+    """Whether a refusal in place of this name needs an operator.
+
+    After a power cut, the disk may be stale, and the peer that knows of a switch or a consent may start later.
+    """
+    return majority_serves(active, peers) or all(peer.is_normal for peer in peers)
+
+
 def may_set_aside(code: UserCode, stored: StoredCode, peers: Sequence[Peer]) -> bool:
     """Whether a replica that has refused its data recovers from its peers instead.
 

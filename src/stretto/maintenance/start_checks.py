@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from stretto.core.code_names import LABEL, Label
-from stretto.core.code_starts import StoredCode, majority_serves, may_set_aside, objection_to_start
+from stretto.core.code_starts import StoredCode, is_verdict_final, majority_serves, may_set_aside, objection_to_start
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 from stretto.core.membership import HostPort
@@ -70,6 +70,10 @@ class CodeStart:
         """After a refusal of the data, whether the replica recovers from its peers instead."""
         self._ask_peers()
         return self._data is not None and may_set_aside(self.code, self._stored, [*self._peers.values()])
+
+    def is_refused_for_good(self) -> bool:
+        """After a refusal, whether another start is in vain. It is not if only memory, disk space or peers were missing."""
+        return bool(self._judge()) and is_verdict_final(self.code.replaces, [*self._peers.values()])
 
     def make_machine(self, factory: Callable[[], StateMachine]) -> StateMachine:
         """A machine whose code has this start's label and consents."""
