@@ -1,6 +1,9 @@
 """Finds the active code in a replica's records, without loading their data. Edited code must be judged before it tries that."""
 
 from collections.abc import Iterable
+from contextlib import suppress
+
+import msgspec
 
 from stretto.core.code_starts import StoredCode
 from stretto.core.node import Message
@@ -36,7 +39,7 @@ class StoredCodeFinder:
         return StoredCode(self._active.code, self._active.description, self._committed, self._at_checkpoint, self._converting)
 
     def add(self, record: Message) -> Message:
-        """Returns the record. Raises msgspec.DecodeError for a malformed checkpoint."""
+        """Returns the record. A malformed checkpoint names no code: a rescue may meet one, and a load reports it."""
         match record:
             case Request():
                 if self._proposed is not None:  # nothing follows an uncommitted configuration
@@ -48,9 +51,9 @@ class StoredCodeFinder:
             case RolledBack() if record.position < self._last:
                 self._last, self._proposed = record.position, None
             case StoredChunk():
-                head = self._heads.add(record)
-                if head is not None and record.following is None:
-                    self._begin(record.position, head.configuration)
+                with suppress(msgspec.DecodeError):
+                    if (head := self._heads.add(record)) is not None and record.following is None:
+                        self._begin(record.position, head.configuration)
             case EpochBegan(has_state=False):
                 self._begin(0, _FIRST)
         return record
