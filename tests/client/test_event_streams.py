@@ -18,7 +18,7 @@ STEP_NS = 20_000_000
 
 class World:
     def __init__(self, clients=1):
-        self.state = SimpleNamespace(committed=1, events=[], machine=None)
+        self.state = SimpleNamespace(committed=1, events=[], machine=None, is_applier=False)
         self.group = SimpleNamespace(successor=None, cluster_id=b"life", leader=0)
         self.ports = {address: RecordingPort(address) for address in range(3 + clients)}
         shared = {"config": CONFIG, "group": self.group, "state": self.state, "pending": None}
