@@ -46,15 +46,14 @@ type _Reports = Mapping[int, CodeStatus]
 class Switching(Part):
     """The part of a replica that follows which code the members run. It does nothing for a built-in service.
 
-    `announce()` sends our CodeVersion soon.
+    `announce()` sends our CodeVersion soon. `is_outvoted()`: see `WriteComparison.withholds_state`.
     """
 
-    def __init__(self, shared: Shared, clock: ClusterClock, announce: Callable[[], None]) -> None:
+    def __init__(self, shared: Shared, clock: ClusterClock, announce: Callable[[], None], is_outvoted: Callable[[], bool]) -> None:
         super().__init__(shared)
         self._clock = clock
         self._announce = announce
-        self.is_outvoted: Callable[[], bool] = bool
-        """Whether we withhold our data; see `WriteComparison.withholds_state`."""
+        self.is_outvoted = is_outvoted
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self._timeout_ns = shared.config.timeouts.ns("leader_timeout")
         self._fitness = Fitness(shared)

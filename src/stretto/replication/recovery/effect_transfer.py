@@ -111,13 +111,15 @@ class OfferedEffects:
 class EffectTransfer(Part):
     """The part of a replica that makes offers, and serves the effects that they lack."""
 
-    def __init__(self, shared: Shared, is_withheld: Callable[[], bool], is_outvoted: Callable[[], bool]) -> None:
+    def __init__(
+        self, shared: Shared, is_withheld: Callable[[], bool], is_outvoted: Callable[[], bool], has_other_executor: Callable[[], bool]
+    ) -> None:
         super().__init__(shared)
         self.is_withheld = is_withheld
         """Whether only a rescue or an applier gets an offer; see `WriteComparison.withholds_effects`."""
         self.is_outvoted = is_outvoted
         """See `WriteComparison.withholds_state`."""
-        self.has_other_executor: Callable[[], bool] = bool
+        self.has_other_executor = has_other_executor
         limits = shared.config.limits
         self._max_bytes = min(MAX_OFFERED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 4)  # entries take up to a half
         self._chunk_bytes = max(1, min(_CHUNK_BYTES, limits.max_transfer_bytes))
