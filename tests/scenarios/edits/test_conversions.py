@@ -213,6 +213,17 @@ def test_no_consent_covers_a_conversion_that_a_call_follows(sources):
     assert cluster.ports[1].stopped
 
 
+def test_no_consent_covers_a_conversion_that_a_call_follows_at_the_others(sources):
+    """That call's effect fits only what the other `upgrade` has stored."""
+    cluster = without_checkpoints(sources)
+    cluster.crash(1)
+    cluster.roll(UPGRADE, 0)
+    cluster.pay(1)
+    assert cluster.start(1, CORRECTED, accepts_edit=True).state.substituted_code
+    cluster.run(SWITCH_NS)
+    assert (cluster.fees(), cluster.appliers()) == ({0: 100, 1: 2}, [1])
+
+
 def test_a_switch_that_converts_nothing_needs_no_checkpoint(sources):
     cluster = before_the_switch(sources, NEW_METHOD)
     cluster.pay(1)
