@@ -119,6 +119,25 @@ class EffectsWorld(World):
         """
 
 
+@dataclass(frozen=True)
+class SwitchWorld(World):
+    """The constants of Switch.tla."""
+
+    module: ClassVar[str] = "Switch"
+
+    converts: bool = False
+    flaw: bool = False
+    consent: bool = False
+
+    def configuration(self) -> str:
+        return f"""
+            INIT SwitchInit NEXT SwitchNext SYMMETRY Symmetry CHECK_DEADLOCK FALSE
+            INVARIANTS Agreement Durability OneCode OneConversion NoFailedConversion
+            {self._bounds()}
+                Converts = {str(self.converts).upper()} HasFlaw = {str(self.flaw).upper()} HasConsent = {str(self.consent).upper()}
+        """
+
+
 WORLDS = {
     "three": World(3, 2, commits=True),
     "five": World(5, 2),
@@ -153,6 +172,11 @@ WORLDS = {
     "edit-commits": EffectsWorld(3, 1, commits=True),
     "edit-twice": EffectsWorld(3, 1, views=3, serving=3, edits=2),
     "speculative-edit": EffectsWorld(3, 2, adaptive=False),
+    "switch": SwitchWorld(3, 2),
+    "switch-commits": SwitchWorld(3, 1, serving=2, commits=True),
+    "conversion": SwitchWorld(3, 0, views=3, serving=2, commits=True, converts=True),
+    "correction": SwitchWorld(3, 1, serving=2, commits=True, converts=True, consent=True),
+    "flawed-upgrade": SwitchWorld(3, 1, converts=True, flaw=True),
 }
 
 WEAKENED = {
@@ -207,6 +231,13 @@ WEAKENED = {
         ("no-mark", "edit-commits", "Marked <- Unmarked"),
         ("mark-at-the-end", "edit", "MarkAfter <- AtTheEnd"),
         ("edit-in-the-old-view", "edit", "ViewAfterCrash <- SameView"),
+        ("applier-executes", "switch-commits", "MayExecute <- Unchecked"),
+        ("applier-executes-the-merge", "switch", "Cut <- Uncut"),
+        ("applier-drops-the-merge", "switch", "Cut <- CutAtCommitBase"),
+        ("trial-before-the-merge", "flawed-upgrade", "Tried <- OwnLog"),
+        ("any-code-converts", "conversion", "MayConvert <- Unchecked"),
+        ("conversion-dropped-by-f-voters", "conversion", "LackingNeeded <- F"),
+        ("calls-follow-a-correction", "correction", "Fits <- Unchecked"),
     )
 }
 """Each is a safe world with one rule replaced, so only that rule can cause the violation."""

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 SPEC = Path(__file__).parents[1] / "spec"
 TEXT = (SPEC / "Adaptive.tla").read_text(encoding="utf-8")
-EXTENSIONS = "".join((SPEC / name).read_text(encoding="utf-8") for name in ("Settled.tla", "Doubt.tla", "Effects.tla"))
+EXTENSIONS = "".join((SPEC / name).read_text(encoding="utf-8") for name in ("Settled.tla", "Doubt.tla", "Effects.tla", "Switch.tla"))
 
 
 @pytest.fixture
