@@ -138,7 +138,7 @@ MUTANTS = (
         "other-types-recover-in-memory",
         "In memory, a replica with other stored types exits",
         "stretto.replication.replica",
-        "if not (self.port.durable or state.may_store):",
+        "if not (self.port.durable or state.may_store or state.substituted_code):",
         "if False:",
         scenario("edits/test_switch.py::test_unjudged_start_with_other_types_in_memory_exits_before_it_counts_as_recovered"),
     ),

@@ -56,8 +56,8 @@ MUTANTS = (
         "switch-without-the-judge",
         "Only code that the judge accepts is fit",
         "stretto.replication.reconfig.fitness",
-        "if is_judged and (",
-        "if False and (",
+        "if objection := state.user_code",
+        "if objection := False and state.user_code",
         scenario("edits/test_switch.py::test_code_that_the_judge_refuses_never_counts"),
     ),
     Mutant(
