@@ -114,6 +114,7 @@ class Rollouts:
         self._files = dict.fromkeys(world.group, self.active)  # what the next start loads
         self._processes = dict(self._files)
         self._starts: dict[Address, tuple[UserCode, StoredCode]] = {}  # the last judged one on each machine
+        self._needed: dict[Address, str] = {}  # the code whose conversion the last start has met; empty if none
         self._admitted: dict[Address, EditableMachine] = {}  # until its replica is built
         self.executions.activate(self.active, self._names[self.active])
 
@@ -201,9 +202,13 @@ class Rollouts:
         return self._observed(address, address)
 
     def observer_at(self, spare: Address, address: Address) -> StateMachine:
-        """The state machine of a process that waits at `address` to become the member `spare`."""
+        """The state machine of a process that waits at `address` to become the member `spare`. Its start is judged too."""
         choices = (self.active, self.wanted) if self._options.is_rolling else (self.wanted,)
-        self._files[spare] = self._processes[spare] = self._random.choice(choices)
+        edition, peers = self._random.choice(choices), [_Peer() if host.crashed else _peer(host) for host in self.lifecycle.replicas]
+        code = self._reference.of_edition(edition).code
+        if objection_to_start(code, StoredCode(), peers, lambda peer: peer.description, durable=self._options.has_disks):
+            edition = self.active
+        self._files[spare] = self._processes[spare] = edition
         self._starts.pop(spare, None)
         return self._observed(spare, address)
 
@@ -222,19 +227,20 @@ class Rollouts:
         return cast(StateMachine, self._reference.of_edition(self._processes[address]))
 
     def end_start(self, host: Machine, node: Any) -> None:
-        """The replica has been built. Apply the rules of a real host."""
+        """The replica has been built, or has stopped itself meanwhile. Apply the rules of a real host."""
+        self._needed[host.address] = node.state.converting_code
         if not host.crashed and methods_without_effects(node):
             host.stop("the host refuses this code")
 
     def explains_stop(self, host: Machine) -> bool:
         """Whether this replica may exit over its code. The operator then starts it again."""
-        if not self.may_refuse(host.address):
+        if not self._may_refuse(host.address):
             return False
         self.refused += 1
         self._world.at(self._world.now_ns + int(log_uniform(self._random, *_RESTART_NS)), self._follow_refusal, host)
         return True
 
-    def may_refuse(self, address: Address) -> bool:
+    def _may_refuse(self, address: Address) -> bool:
         """Whether some edition differs from that of this process in more than its methods."""
         own = self._processes[address]
         return any((edition.fees.fields, edition.rises) != (own.fees.fields, own.rises) for edition in self._names)
@@ -250,7 +256,7 @@ class Rollouts:
             host.forget()
             lifecycle.lose_state(host)
         else:
-            needed = host.node.state.converting_code
+            needed = self._needed.pop(host.address, "")
             self._files[host.address] = self._edition_named(needed) if needed else self.active
         lifecycle.restart(host)
 
