@@ -42,7 +42,7 @@ def main():
     log("trying it without the hook")
     sh(upgrade.replace("--wait", "--no-hooks"))
     wait_for(lambda: succeeds(f"kubectl logs {EDITED_POD} | grep STRETTO_ACCEPT={consent}"), "the first new pod refuses")
-    sh("helm rollback orders")
+    sh("helm rollback orders 1")
     wait_for(all_are_ready, "the pods are ready again")
     assert other_replicas() == others
 
