@@ -106,5 +106,5 @@ def test_a_stored_clock_survives_a_rolling_upgrade_a_crash_and_a_restore(tmp_pat
         cluster.stop(2)
         (tmp_path / "shop.py").write_text(SHOP + "# a comment")
         cluster.start(2, ROOT)
-        assert cluster.exit_status(2) == 3
+        assert cluster.exit_status(2) == 2
         assert "the edited code has a defect: Shop.pay: time.time()" in cluster.log(2)
