@@ -136,9 +136,9 @@ MUTANTS = (
     ),
     Mutant(
         "other-types-recover-in-memory",
-        "In memory, a replica with other stored types exits",
-        "stretto.replication.replica",
-        "if not (self.port.durable or state.may_store or state.substituted_code):",
+        "In memory, a replica with other stored types exits instead of recovering",
+        "stretto.replication.views.view_change",
+        "if not (self.group.in_service or self.port.durable or self.state.may_store):",
         "if False:",
         scenario("edits/test_switch.py::test_unjudged_start_with_other_types_in_memory_exits_before_it_counts_as_recovered"),
     ),
