@@ -698,7 +698,7 @@ def test_a_checkpoint_without_a_digest_replaces_the_digest_of_the_former_state(s
 
 def test_consent_to_an_edit_is_needed_only_until_the_new_code_has_stored_a_digest(sources, monkeypatch):
     cluster = Cluster(sources, "unreplicated", 1)
-    cluster.crash(0)
+    crash_as_release_0_9(cluster, 0)
     old_records = list(cluster.ports[0].records)
     with monkeypatch.context() as once:
         once.setenv("STRETTO_ACCEPT_EDIT", ServiceMachine(sources.load(EDITED)).user_code.fingerprint)

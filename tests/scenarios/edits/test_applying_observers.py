@@ -56,7 +56,7 @@ def test_an_observer_stops_when_a_switch_ends_its_code(sources, source):
     cluster = Observed(sources, OLD)
     assert cluster.answers() == ({0: 1, 1: 1}, True)
     cluster.switch_to(source)
-    assert f"code {cluster.replicas[0].state.own_code}" in cluster.port.stopped
+    assert f"code {cluster.replicas[0].state.own_code}" in (cluster.port.stopped or "")
 
 
 def test_an_observer_with_a_third_code_follows_a_conversion_by_its_checkpoint(sources):
