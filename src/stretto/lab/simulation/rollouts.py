@@ -106,7 +106,7 @@ class Rollouts:
         self._has_previous = newest.has_previous
         self._edits = [edit for edit in EDITS if options.is_rolling and random.random() < _SHARE_OF_EDITS] or ["method"]
         self._must_serve_as_left = options.serves_beside_appliers and random.random() < _SHARE_OF_WAITS
-        self._is_finishing = self._has_served = False
+        self._is_finishing = self._has_served = self._is_restored = False
         self._libraries = 0
         self._names: dict[Edition, str] = {}  # of all editions so far
         self.wanted = self.active = self._added(Edition(label="0" if "label" in self._edits else ""))
@@ -224,7 +224,9 @@ class Rollouts:
 
     def twin_of(self, address: Address) -> StateMachine:
         """An empty state machine with the code of this replica, for a checker."""
-        return cast(StateMachine, self._reference.of_edition(self._processes[address]))
+        twin = self._reference.of_edition(self._processes[address])
+        twin.code.accepts_loss = True  # the replica has passed that check
+        return cast(StateMachine, twin)
 
     def end_start(self, host: Machine, node: Any) -> None:
         """The replica has been built, or has stopped itself meanwhile. Apply the rules of a real host."""
@@ -241,9 +243,9 @@ class Rollouts:
         return True
 
     def _may_refuse(self, address: Address) -> bool:
-        """Whether some edition differs from that of this process in more than its methods."""
+        """Whether some edition differs from that of this process in more than its methods. The end of a restore converts too."""
         own = self._processes[address]
-        return any((edition.fees.fields, edition.rises) != (own.fees.fields, own.rises) for edition in self._names)
+        return self._is_restored or any((each.fees.fields, each.rises) != (own.fees.fields, own.rises) for each in self._names)
 
     def _follow_refusal(self, host: Machine, _: Any) -> None:
         """Raises TooManyLost if the replica sets its data aside while a disk has forgotten."""
@@ -281,7 +283,7 @@ class Rollouts:
         """All replicas of the restored cluster have the active code."""
         self.wanted, self._is_finishing, self._has_served = self.active, False, False
         self._files = dict.fromkeys(self._world.group, self.active)
-        self._processes, self._starts = dict(self._files), {}
+        self._processes, self._starts, self._is_restored = dict(self._files), {}, True
 
     # The end of a run
 
@@ -298,7 +300,8 @@ class Rollouts:
         if not self._is_finishing:
             return
         running = self.lifecycle.running()
-        has_executor = any(self._processes[host.address] == self.active for host in running)
+        named = [host for host in running if host.node.state.configuration.code]  # the end of a restore needs a majority with one code
+        has_executor = any(self._processes[host.address] == self.active for host in named)
         if awaited := next(filter(None, (host.node.metrics()["awaited_code"] for host in running)), ""):
             self.wanted, has_executor = self._edition_named(awaited), False
         elif not self._is_acceptable(self.wanted):
