@@ -162,9 +162,9 @@ def test_index_is_named_while_empty_and_filled_by_version_2(tmp_path, start_stre
         stretto("cluster", "up")
         stretto("call", "place", "ada")
 
-        said = restart(INDEXED.replace("version = 2", ""))
-        assert "Shop.upgrade has not run" in said
-        assert "no upgrade runs: by_customer." in said
+        with pytest.raises(AssertionError, match="statements of `upgrade` would never run"):
+            restart(INDEXED.replace("version = 2", ""))
+        assert "no upgrade runs: by_customer." in restart(re.sub(r"version = 2|def upgrade.*\n.*", "", INDEXED))
         stretto("call", "place", "ada")
 
         assert "upgrade" not in restart(INDEXED)
