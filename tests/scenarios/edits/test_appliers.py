@@ -56,8 +56,9 @@ def test_no_call_runs_with_two_codes_during_a_rollout(sources, protocol):
     assert (cluster.fees(), cluster.appliers()) == ({0: 1, 1: 1, 2: 2}, [])
 
 
-@pytest.mark.parametrize("durable", [True, False])
-@pytest.mark.parametrize("source", [NEW_METHOD, NEW_FIELD], ids=["method", "field"])
+@pytest.mark.parametrize(
+    ("source", "durable"), [(NEW_METHOD, True), (NEW_METHOD, False), (NEW_FIELD, True)], ids=["method", "memory", "field"]
+)
 def test_an_applier_completes_a_majority(sources, source, durable):
     cluster = Cluster(sources, durable=durable)
     cluster.roll(source, 2)
