@@ -223,6 +223,17 @@ def test_a_second_command_finishes_an_interrupted_one_and_an_exit_is_reported(pr
     assert (project.run("call place gin"), project.run("call fees")) == ("20", "[1, 1, 20]")
 
 
+def test_a_leaving_leader_restarts_although_it_cannot_hold_the_converted_data(project):
+    project.start("--replicas 3")
+    project.run("cluster down")
+    config = project.cluster.config
+    timeouts = msgspec.structs.replace(config.timeouts, sync_interval_ms=170, sync_timeout_ms=500)  # it stays for three intervals
+    project.cluster.file.write_text(msgspec.structs.replace(config, timeouts=timeouts).to_toml())
+    project.run("cluster up")
+    project.run("call place tea")
+    assert "deployed code" in project.deploy(NOTED, "--break-clients")
+
+
 def test_another_protocol_restarts_all_replicas_at_once(project):
     project.start("--protocol multipaxos")
     project.run("call place tea")
