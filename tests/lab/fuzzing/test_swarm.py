@@ -18,7 +18,7 @@ SERVICE = "a.module:Class"
 
 @pytest.mark.thorough
 def test_drawn_specs_are_valid_and_cover_all_options() -> None:
-    specs = [draw_spec("speculative", SERVICE, seed).validate() for seed in range(400)]
+    specs = [draw_spec("speculative", SERVICE, seed).validate() for seed in range(500)]
     assert {spec.replicas for spec in specs} == {3, 5, 7}
     assert {spec.durability for spec in specs} == {"memory", "disk"}
     assert {spec.identity_files for spec in specs if spec.durability == "memory"} == {False, True}
