@@ -79,8 +79,10 @@ measure scale/measure.py 5000000
 run bench --values
 measure scale/start_cost.py 300000
 measure scale/deploy_pause.py both 100000 20
-measure scale/deploy_pause.py method 1000000 3
+measure scale/deploy_pause.py method 1000000 2
 measure scale/deploy_pause.py upgrade 1000 3
+measure scale/data_tools.py backup
+measure scale/data_tools.py live
 measure scale/operation_cost.py "$(command -v python)"
 measure scale/order_cost.py
 measure scale/rise.py

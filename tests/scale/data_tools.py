@@ -25,7 +25,8 @@ from ledger import Ledger, Payment
 from msgspec import Raw, msgpack
 
 import stretto
-lazy from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+lazy from stretto.runtime.admin.metrics import status_or_silent
 lazy from support.described_backups import StateInProcess
 
 _FOLDER = Path(__file__).resolve().parent
@@ -78,6 +79,8 @@ def _cluster(payments: int, replicas: int) -> Iterator[tuple[LocalCluster, stret
     config = loopback_config(replicas, "adaptive", SERVICE, durability="disk")
     with _backups(payments, {9: "backup"}), LocalCluster.create(Path.cwd(), config) as cluster:
         cluster.start(restore=Path("backup").resolve())
+        while any(status_or_silent(config, index).why_not_ready for index in range(replicas)):  # a story begins at that checkpoint
+            time.sleep(0.1)
         with stretto.connect(config, request_timeout_ms=120_000) as client:
             yield cluster, client
 
